@@ -149,6 +149,26 @@ fn links_point_to_existing_pages_and_headings() {
     assert!(dead.is_empty(), "dead links:\n{}", dead.join("\n"));
 }
 
+/// The example files of released versions name these pages, and stay on hosts and in users' repositories.
+#[test]
+fn pages_that_released_versions_name_still_exist() {
+    let names = "availability distribution gates guides/ci https operations overlap proxy reference releases rollouts";
+    for name in names.split(' ') {
+        assert!(root().join(format!("docs/{name}.md")).exists(), "docs/{name}.md must lead somewhere");
+    }
+}
+
+#[test]
+fn the_index_links_to_every_page_of_the_manual() {
+    let links = Page::read(root().join("docs/README.md")).links();
+    let mut missing =
+        files_below(&["docs/start", "docs/guides", "docs/how-it-works", "docs/reference"], "md");
+    // The command reference has an index of its own.
+    missing.retain(|path| !path.starts_with(root().join("docs/reference/commands")));
+    missing.retain(|path| !links.iter().any(|link| root().join("docs").join(link) == *path));
+    assert!(missing.is_empty(), "docs/README.md does not link to {missing:?}");
+}
+
 /// A repository path starts with a top-level directory. For a path with a `*`, only its directory must exist.
 #[test]
 fn files_named_in_the_pages_exist() {
@@ -239,10 +259,11 @@ fn every_sample_is_checked() {
 fn relupctl_knows_the_commands_of_the_pages() {
     let pages = pages();
     let mut found = BTreeMap::new();
-    for page in
-        pages.iter().filter(|page| !page.path.ends_with("CHANGELOG.md") && !page.path.ends_with("cli.md"))
-    {
+    for page in &pages {
         let path = &page.path;
+        if path.ends_with("CHANGELOG.md") || path.starts_with(root().join("docs/reference/commands")) {
+            continue;
+        }
         found.extend(page.commands().into_iter().map(|arguments| (arguments, path)));
     }
     assert!(found.len() > 30, "the pages have more commands than these: {found:?}");

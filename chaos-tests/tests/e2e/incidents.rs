@@ -76,7 +76,7 @@ async fn an_app_that_dies_at_every_start_gets_its_fix_with_one_command() {
     checkout.commit("Try something").await.unwrap();
     let parts = [
         "failing now, so upgraded first",
-        "is reverted",
+        "is rolled back",
         "still poisoned",
         "not quarantined",
         "`--skip-node n",
@@ -117,7 +117,7 @@ async fn a_quarantined_build_is_retried_with_the_flag_in_the_hint() {
     checkout.edit(APPLICATION, "visits =", &format!("File.read!({database:?})\n    visits =")).unwrap();
     checkout.edit(GREETING, "Hello,", "Welcome,").unwrap();
     checkout.commit("Use a database").await.unwrap();
-    says(&checkout, 3, "deploy --yes", &["is reverted"]).await;
+    says(&checkout, 3, "deploy --yes", &["is rolled back"]).await;
 
     fs::write(database, "").unwrap();
     says(&checkout, 1, "deploy --dry-run", &["is quarantined", "`--retry`"]).await;

@@ -45,7 +45,7 @@ async fn no_request_is_lost_in_an_upgrade_or_rollback_and_an_unhealthy_instance_
 
     fs::write(test.cluster.unhealthy_file(1), "").unwrap();
     assert_eq!(app.rollback().await.unwrap().failures(), []);
-    assert_says(&app.ctl.run(&["rollout", "show"]).await.unwrap().stdout, &["reverted by overlap", "500"]);
+    assert_says(&app.ctl.run(&["rollout", "show"]).await.unwrap().stdout, &["rolled back by overlap", "500"]);
     test.wait_until_all_run(VERSIONS[0]).await.unwrap();
 
     app.ctl.run(&["app", "rpc", APP, "io:format(user, \"still here~n\", [])", "--node", "n2"]).await.unwrap();

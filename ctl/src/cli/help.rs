@@ -11,7 +11,7 @@ Example: deploy the project in this directory
   relupctl deploy";
 
 /// Every visible command is in one group. The commands that are used most come first.
-const GROUPS: [(&str, &[&str]); 5] = [
+pub(super) const GROUPS: [(&str, &[&str]); 5] = [
     (
         "Everyday commands",
         &["deploy", "status", "logs", "console", "run", "secrets", "restart", "rollback", "web"],
@@ -26,7 +26,7 @@ pub(crate) fn listed() -> Vec<&'static str> {
     GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect()
 }
 
-/// What `relupctl` prints without arguments. It fits a terminal of 80 by 24 characters.
+/// What `relupctl` prints without arguments, and for `-h`. It fits a terminal of 80 by 24 characters.
 pub(super) fn overview(command: &Command) -> String {
     let about = |command: &Command| command.get_about().map(ToString::to_string).unwrap_or_default();
     let [(heading, everyday), ..] = GROUPS;

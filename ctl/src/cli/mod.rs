@@ -4,6 +4,8 @@
 mod completion;
 pub(crate) mod dispatch;
 mod help;
+#[cfg(test)]
+mod reference;
 mod secret_arguments;
 mod unknown_command;
 
@@ -287,8 +289,14 @@ impl Command {
 impl Cli {
     /// Parses the command line. Exits on `--help` or a usage error.
     pub(crate) fn from_command_line() -> Self {
-        if std::env::args_os().len() == 1 {
-            crate::error::exit::with_usage(&help::overview(&Cli::command()));
+        match Vec::from_iter(std::env::args_os().skip(1)).as_slice() {
+            [] => crate::error::exit::with_usage(&help::overview(&Cli::command())),
+            [only] if only == "-h" => {
+                // Like clap, this ignores a closed pipe.
+                let _or_closed = crate::output::line(&help::overview(&Cli::command()));
+                std::process::exit(0)
+            }
+            _ => {}
         }
         let parsed = Self::parse_with(definition()).or_else(|error| match error.kind() {
             ErrorKind::MissingRequiredArgument => Self::with_app_of_project()?.ok_or(error),
@@ -387,23 +395,12 @@ fn with_subcommand_help(command: clap::Command) -> clap::Command {
 
 #[cfg(test)]
 mod tests {
+    use super::reference::commands;
     use super::*;
     use crate::output::OutputFormat;
 
     fn parse(line: &str) -> Result<Cli, clap::Error> {
         Cli::from_arg_matches(&definition().try_get_matches_from(line.split_whitespace())?)
-    }
-
-    /// The full name and the definition of every visible command.
-    fn commands(words: &str, command: &clap::Command) -> Vec<(String, clap::Command)> {
-        // clap adds the command `help` itself.
-        let seen = command.get_subcommands().filter(|subcommand| match words {
-            "relupctl" => help::listed().contains(&subcommand.get_name()),
-            _ => !subcommand.is_hide_set() && subcommand.get_name() != "help",
-        });
-        let below =
-            seen.flat_map(|subcommand| commands(&format!("{words} {}", subcommand.get_name()), subcommand));
-        std::iter::once((words.to_owned(), command.clone())).chain(below).collect()
     }
 
     #[test]
@@ -501,31 +498,6 @@ mod tests {
         let mut definition = definition().term_width(80);
         definition.build();
         insta::assert_snapshot!("short_help", definition.render_help());
-    }
-
-    #[test]
-    fn the_command_reference_is_the_help() {
-        let mut definition = definition().term_width(100);
-        definition.build();
-        let mut lines = vec![
-            "# Command reference\n".to_owned(),
-            "<!-- Generated from the help. To update: UPDATE_DOCS=1 cargo test -p relupctl command_reference -->\n"
-                .to_owned(),
-            "The same text is in `relupctl COMMAND --help`, and in the package's man pages.".to_owned(),
-        ];
-        for (words, mut command) in commands("relupctl", &definition) {
-            let level = if words.matches(' ').count() < 2 { "##" } else { "###" };
-            let help = command.render_long_help().to_string();
-            lines.push(format!("\n{level} {words}\n\n```text"));
-            lines.extend(help.trim_end().lines().map(|line| line.trim_end().to_owned()));
-            lines.push("```".to_owned());
-        }
-        let (path, page) = (concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cli.md"), lines.join("\n") + "\n");
-        if std::env::var_os("UPDATE_DOCS").is_some() {
-            std::fs::write(path, &page).unwrap();
-        }
-        let is_current = std::fs::read_to_string(path).unwrap() == page;
-        assert!(is_current, "docs/cli.md is out of date; run this test with UPDATE_DOCS=1");
     }
 
     #[test]

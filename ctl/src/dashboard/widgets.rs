@@ -52,10 +52,10 @@ impl Badge {
     pub(super) fn of_rollout(rollout: &v1::RolloutSummary) -> Self {
         match rollout.phase() {
             v1::Phase::Completed => Self::new(Tone::Good, "completed"),
-            v1::Phase::Reverted => Self::new(Tone::Warn, "rolled back"),
-            v1::Phase::Reverting => Self::new(Tone::Warn, "rolling back"),
             v1::Phase::NeedsOperator => Self::new(Tone::Bad, "needs an operator"),
-            phase @ (v1::Phase::Refused | v1::Phase::Halted) => Self::new(Tone::Warn, human::label(phase)),
+            phase @ (v1::Phase::Refused | v1::Phase::Halted | v1::Phase::Reverting | v1::Phase::Reverted) => {
+                Self::new(Tone::Warn, human::phase(phase))
+            }
             v1::Phase::Held => Self::new(Tone::Bad, "held"),
             _ if !rollout.paused_by.is_empty() => Self::new(Tone::Warn, "paused"),
             phase => Self::new(Tone::Busy, human::label(phase)),

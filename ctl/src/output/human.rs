@@ -147,9 +147,24 @@ pub(crate) fn label<T: Serialize>(value: T) -> String {
     }
 }
 
-/// "Draining" would read as if the node were being taken out of service.
+/// People read "rolled back" where JSON has `reverted`.
+pub(crate) fn phase(phase: v1::Phase) -> String {
+    match phase {
+        v1::Phase::Reverting => "rolling back".to_owned(),
+        v1::Phase::Reverted => "rolled back".to_owned(),
+        other => label(other),
+    }
+}
+
 pub(crate) fn step(step: v1::NodeStep) -> String {
-    if step == v1::NodeStep::Draining { "waiting for old code".to_owned() } else { label(step) }
+    match step {
+        // "Draining" would read as if the node were being taken out of service.
+        v1::NodeStep::Draining => "waiting for old code".to_owned(),
+        v1::NodeStep::RevertFailed => "rollback failed".to_owned(),
+        v1::NodeStep::Reverting => phase(v1::Phase::Reverting),
+        v1::NodeStep::Reverted => phase(v1::Phase::Reverted),
+        other => label(other),
+    }
 }
 
 /// The numbers of a version, without a suffix such as `-rc.1`. They order versions.

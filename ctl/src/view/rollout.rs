@@ -25,7 +25,7 @@ pub(crate) fn rollouts_text(rollouts: &[v1::RolloutSummary], now: Timestamp) -> 
             rollout.id.clone(),
             rollout.app.clone(),
             rollout.version.clone(),
-            format!("{}{paused}", human::label(rollout.phase())),
+            format!("{}{paused}", human::phase(rollout.phase())),
             format!("{} of {}", rollout.nodes_done, rollout.nodes_total),
             human::ago(rollout.started_at.as_ref(), now),
             human::took(rollout.started_at.as_ref(), rollout.ended_at.as_ref(), now),
@@ -41,7 +41,7 @@ pub(crate) fn rollouts_text(rollouts: &[v1::RolloutSummary], now: Timestamp) -> 
 pub(crate) fn phase_text(rollout: &v1::RolloutSummary) -> String {
     let phase = match rollout.phase() {
         v1::Phase::NeedsOperator => "needs an operator".to_owned(),
-        phase => format!("is {}", human::label(phase)),
+        phase => format!("is {}", human::phase(phase)),
     };
     format!("rollout {} {phase}{}", rollout.id, human::prefixed(", paused by ", &rollout.paused_by))
 }
@@ -126,7 +126,8 @@ pub(crate) fn success_text(rollout: &v1::Rollout, now: Timestamp) -> Option<Stri
     let mut lines = vec![headline(summary, now) + &how];
     lines.extend(leaving_text(summary, &rollout.leaving));
     lines.push(
-        observed_text(&rollout.nodes, false).unwrap_or_else(|| "it was judged by health alone".to_owned()),
+        observed_text(&rollout.nodes, false)
+            .unwrap_or_else(|| "only the health checks verified it".to_owned()),
     );
     // Trouble on unchanged nodes is the one warning that the counts above do not show.
     if rollout.nodes.iter().flat_map(|node| &node.warnings).any(|warning| warning.gate == "peers") {

@@ -109,11 +109,7 @@ fn latency_text(traffic: &v1::SiteTraffic) -> Option<String> {
 
 /// `r7 to 1.4.0, completed 2 h ago`
 fn rollout_line(rollout: &v1::RolloutSummary, now: Timestamp) -> String {
-    let phase = match rollout.phase() {
-        v1::Phase::Reverted => "rolled back".to_owned(),
-        v1::Phase::Reverting => "rolling back".to_owned(),
-        phase => human::label(phase),
-    };
+    let phase = human::phase(rollout.phase());
     let progress = match &rollout.ended_at {
         Some(end) => format!(" {}", human::ago(Some(end), now)),
         None => {

@@ -155,5 +155,5 @@ async fn a_watched_restart_exits_with_the_result_of_its_rollout() {
     let daemon = planned(vec![restarts(1, "a restart was requested")], |_| {}).with(changes).listen();
     let assert = daemon.run(&["app", "restart", "shop", "--watch"]).await.code(3);
     let stdout = text(&assert.get_output().stdout);
-    assert!(stdout.contains("rollout r2 is reverted"), "{stdout}");
+    assert!(stdout.contains("rollout r2 is rolled back"), "{stdout}");
 }

@@ -252,6 +252,7 @@ fn the_help_without_arguments_fits_one_screen_and_the_app_is_optional() {
     let help = error("");
     assert!(help.contains("relupctl deploy") && help.contains("  rollback  "), "{help}");
     assert!(help.lines().count() < 24 && help.lines().all(|line| line.len() <= 80), "{help}");
+    assert_eq!(text(&laptop.command(&[], "-h").assert().success().get_output().stdout), help);
     let missing = error("secrets import");
     assert!(missing.contains("<FILE>") && !missing.contains("<APP>"), "{missing}");
 }

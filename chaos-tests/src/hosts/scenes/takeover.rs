@@ -181,7 +181,7 @@ async fn crash_at_boot(hosts: &ContainerHosts) -> anyhow::Result<()> {
     let output = checkout.command("deploy --yes").output().await?;
     let cause =
         "the VM exited during boot: ** (System.EnvError) could not fetch environment variable \"HTTP_PORT\"";
-    says(&String::from_utf8_lossy(&output.stdout), &["is reverted", cause])?;
+    says(&String::from_utf8_lossy(&output.stdout), &["is rolled back", cause])?;
 
     let (host, unit) = (&hosts.all()[0], "relupd-app@hello.service");
     let wrong = format!("/etc/systemd/system/{unit}.d/wrong.conf");

@@ -172,8 +172,9 @@ fn step(step: NodeStep) -> Badge {
         | NodeStep::Committing => Tone::Busy,
     };
     match step {
-        NodeStep::Reverted => Badge::new(tone, "rolled back"),
-        NodeStep::Reverting => Badge::new(tone, "rolling back"),
+        step @ (NodeStep::Reverting | NodeStep::Reverted | NodeStep::RevertFailed) => {
+            Badge::new(tone, human::step(step))
+        }
         other => Badge::new(tone, human::label(other)),
     }
 }

@@ -103,7 +103,7 @@ fn required_variables(draft: &mut Draft, facts: &Facts, set: &[String]) -> Vec<S
     }
     if !names.is_empty() {
         draft.note(format!(
-            "the app needs {}. Put the values in a .env file that git ignores, and run `relupctl secrets import {} .env`",
+            "the app needs {}. Put the values in .env.production, have git ignore that file, and run `relupctl secrets import {} .env.production`",
             Vec::from_iter(names.iter().copied()).join(", "),
  app_name(&facts.release)
         ));

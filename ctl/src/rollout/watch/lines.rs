@@ -135,7 +135,7 @@ fn is_routine_phase(summary: &v1::RolloutSummary) -> bool {
     summary.paused_by.is_empty() && matches!(summary.phase(), Preparing | Rolling | Committing | Completed)
 }
 
-/// `reverted: by relup down`
+/// `rolled back: by relup down`
 pub(crate) fn step_text(node: &v1::NodeProgress) -> String {
     human::step(node.step()) + &human::prefixed(": ", &node.detail)
 }

@@ -296,6 +296,6 @@ mod tests {
         };
         let mut lines = Lines::default();
         assert_eq!(lines.changes(&because(v1::Phase::Halted)), ["rollout r1 is halted: beam1: unhealthy"]);
-        assert_eq!(lines.changes(&because(v1::Phase::Reverting)), ["rollout r1 is reverting"]);
+        assert_eq!(lines.changes(&because(v1::Phase::Reverting)), ["rollout r1 is rolling back"]);
     }
 }

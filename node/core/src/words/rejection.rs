@@ -238,6 +238,8 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> Message {
         Rejection::WrongPhase { rollout, phase, what } => {
             let is = match **phase {
                 Phase::NeedsOperator { .. } => "has ended and needs an operator".to_owned(),
+                Phase::Reverting { .. } => "is rolling back".to_owned(),
+                Phase::Reverted { .. } => "is rolled back".to_owned(),
                 _ => format!("is {}", phase.name()),
             };
             message!("cannot {} rollout {rollout}: it {is}", action(*what))
