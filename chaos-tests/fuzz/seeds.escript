@@ -113,4 +113,7 @@ specs() ->
     {ok, Example} = file:read_file("docs/examples/app.toml"),
     [Example,
      "name = 'shop'\nservice.memory_max = '60%'\nhealth.restart_after = '60s'\nenvironment.PORT = '{{app.port}}'\n"
-     "[proxy]\ndomains = ['a.org', '*.a.org']\nredirects = { 'b.org' = 'a.org' }\nservices = { 'c.org' = '[::1]:3000' }\n"].
+     "[proxy]\ndomains = ['a.org', '*.a.org']\nredirects = { 'b.org' = 'a.org' }\nservices = { 'c.org' = '[::1]:3000' }\n",
+     "name = 'shop'\nhealth = { restart_after = '60s', restart_stuck = true }\nupgrade.min_healthy = 'majority'\n"
+     "environment = { PORT = '{{app.port}}', A = '${A}', B = 'op://shop/b', C = '{{ secrets.C }}' }\n"
+     "[proxy]\nallow = ['203.0.113.0/24', '2001:db8::/32']\npassword = '{{secret.SITE}}'\n"].
