@@ -39,8 +39,10 @@ fn current(scope: &Scope, contexts: &Contexts) -> anyhow::Result<(Option<String>
         (target.context.clone(), "--context or RELUPCTL_CONTEXT names it")
     } else if target.local || target.overrides_contexts() {
         (None, "an option or a variable selects the cluster")
-    } else if let Some(name) = contexts.default_name() {
+    } else if let Some(name) = contexts.default_name().filter(|name| contexts.contains(name)) {
         (Some(name.to_owned()), "it is the default")
+    } else if contexts.default_name().is_some() {
+        (None, "the default does not exist; select one with `relupctl context NAME`")
     } else {
         (None, "there is no default; select one with `relupctl context NAME`")
     })

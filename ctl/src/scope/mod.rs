@@ -161,7 +161,17 @@ impl Scope {
         if target.local || (!self.is_change && target.names_cluster_by_flag()) {
             return Ok(None);
         }
-        Ok(self.project_if_readable().and_then(|project| project.default_context))
+        if let Some(project) = &self.project {
+            return Ok(project.default_context.clone());
+        }
+        match self.global.project() {
+            Ok(project) => Ok(project.and_then(|project| project.default_context)),
+            Err(error) => {
+                // The command may be about to show another cluster than the user expects.
+                self.global.output.note(format!("warning: {error}, so its context is ignored"));
+                Ok(None)
+            }
+        }
     }
 
     /// The project in this directory, also for a command that does not depend on it.

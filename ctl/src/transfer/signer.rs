@@ -5,7 +5,7 @@ use crate::error::Context as _;
 use crate::files;
 use clap::Args;
 use rcgen::{KeyPair, PKCS_ED25519, PublicKeyData as _, SigningKey as _};
-use relupd_core::{bail, ensure};
+use relupd_core::{bail, ensure, message};
 use relupd_release::Digest;
 use std::path::PathBuf;
 
@@ -21,15 +21,21 @@ pub(crate) struct Signer(KeyPair);
 impl Signer {
     /// Loads the key given with --key, or else the operator's own key.
     pub(crate) fn open(args: &SignerArgs, target: &Target) -> anyhow::Result<Self> {
-        let pem = match (&args.key, target) {
-            (Some(path), _) => files::read_text(path)?,
-            (None, Target::Remote(remote)) => remote.identity.key.clone(),
+        let key = match (&args.key, target) {
+            (Some(path), _) => KeyPair::from_pem(&files::read_text(path)?).with_context(|| {
+                message!(
+                    "cannot load the signing key from {}", path.display();
+                    hint: "pass a private key that `relupctl upgrade new-key FILE` has created"
+                )
+            })?,
+            (None, Target::Remote(remote)) => {
+                KeyPair::from_pem(&remote.identity.key).context("cannot load your identity's key")?
+            }
             (None, Target::Socket(_)) => bail!(
                 "no signing key";
                 hint: "pass --identity DIR, or --key FILE (create one with `relupctl upgrade new-key FILE`)"
             ),
         };
-        let key = KeyPair::from_pem(&pem).context("cannot load the signing key")?;
         ensure!(key.is_compatible(&PKCS_ED25519), "the signing key is not an Ed25519 key");
         Ok(Self(key))
     }

@@ -256,3 +256,33 @@ fn the_help_without_arguments_fits_one_screen_and_the_app_is_optional() {
     let missing = error("secrets import");
     assert!(missing.contains("<FILE>") && !missing.contains("<APP>"), "{missing}");
 }
+
+#[test]
+fn context_does_not_hide_a_broken_spec_or_a_missing_default() {
+    let laptop = Laptop::new();
+    let contexts = laptop.read(".config/relupctl/contexts.toml");
+    let run = || laptop.command(&[], "context").env_remove("RELUPCTL_SOCKET").output().unwrap();
+    laptop.write(".config/relupctl/contexts.toml", &format!("default = 'gone'\n{contexts}"));
+    assert!(text(&run().stdout).contains("no context, because the default does not exist"), "{:?}", run());
+
+    laptop.write(".config/relupctl/contexts.toml", &format!("default = 'staging'\n{contexts}"));
+    laptop.write("relupd.app.toml", "context = 'production'\nkeep = five");
+    let output = run();
+    assert!(text(&output.stdout).contains("use context staging"), "{output:?}");
+    assert!(text(&output.stderr).contains("relupd.app.toml, so its context is ignored"), "{output:?}");
+}
+
+#[test]
+fn a_damaged_invitation_or_signing_key_is_explained_without_quoting_it() {
+    let laptop = Laptop::new();
+    let cases = [
+        ("```\nidentity = 'hidden'\n```", "operator accept given", "from line 1"),
+        ("identity\u{a0}= 'hidden'", "operator accept given", "a no-break space"),
+        ("ssh-ed25519 hidden", "upgrade key --key given", "cannot load the signing key from given"),
+    ];
+    for (content, arguments, expected) in cases {
+        laptop.write("given", content);
+        let error = text(&laptop.command(&[], arguments).assert().code(1).get_output().stderr);
+        assert!(error.contains(expected) && !error.contains("hidden"), "{error}");
+    }
+}

@@ -14,8 +14,9 @@ use crate::output::human;
 use crate::project::git::Git;
 use crate::scope::Scope;
 use crate::ssh::Host;
-use relupd_core::{bail, ensure, message};
+use relupd_core::{Message, bail, ensure, message};
 use relupd_proto::api::v1;
+use relupd_release::saved;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::io::Write as _;
@@ -151,8 +152,13 @@ pub(super) async fn accept(file: &Path, scope: &Scope) -> anyhow::Result<Exit> {
 }
 
 /// A parser's error could quote the key.
-fn read(text: &str) -> Option<(Invitation, Identity)> {
-    let invitation: Invitation = toml::from_str(text).ok()?;
-    let identity = Identity::decode("", &invitation.identity).ok()?;
-    Some((invitation, identity))
+fn read(text: &str) -> anyhow::Result<(Invitation, Identity)> {
+    let invitation: Invitation = toml::from_str(text).map_err(|error| {
+        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+        let line = before.matches('\n').count() + 1;
+        let cause = saved::misleading(text).unwrap_or_else(|| format!("cannot parse it from line {line} on"));
+        Message::from(cause)
+    })?;
+    let identity = Identity::decode("", &invitation.identity).ok().context("its identity is damaged")?;
+    Ok((invitation, identity))
 }
