@@ -12,6 +12,13 @@ use relupd_sys::clock::monotonic;
 const CAUSE: &str = "port 80 is held by other-server.service";
 
 pub(super) async fn play(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
+    // `status` would report the failed requests of an earlier case first.
+    wait::until("status says that shop is healthy", PATIENCE, async || {
+        let status = site.hosts.ctl(0)?.run(&["status"]).await?.stdout;
+        ensure!(status.contains("shop is healthy"), "{status}");
+        Ok(Some(()))
+    })
+    .await?;
     let mut webhook = SiteWebhook::set(site, "proxy-down,instance-down,resolved").await?;
     let began = monotonic();
     take_port(site, 1).await?;
