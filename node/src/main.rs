@@ -84,6 +84,10 @@ fn install_package(arguments: &Arguments) -> Result<(), AnyError> {
 /// The grace period for file operations when the daemon exits. A working disk needs less.
 const FILES_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Blocking threads take turns, so with tokio's ten seconds, an idle daemon's file checks would keep all those of a deploy
+/// alive. Each keeps about half a megabyte in the allocator's cache.
+const IDLE_THREAD_LIFETIME: Duration = Duration::from_secs(1);
+
 fn run_daemon(arguments: Arguments) -> Result<(), AnyError> {
     let overrides = Overrides { state_dir: arguments.state_dir, run_dir: arguments.run_dir };
     let settings = config::load(&arguments.config, &overrides)?;
@@ -91,8 +95,9 @@ fn run_daemon(arguments: Arguments) -> Result<(), AnyError> {
     // One thread is enough for a few messages a second. More would only add wakeups, as would even a single worker
     // thread. It sends the heartbeats, so consensus and the proxy's reports have their own threads, and file checks
     // and slow work run on blocking threads.
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| causes(&error))?;
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().thread_keep_alive(IDLE_THREAD_LIFETIME);
+    let runtime = builder.build().map_err(|error| causes(&error))?;
     let ended = runtime.block_on(async {
         let stop = CancellationToken::new();
         let listen = |kind| signal(kind).map_err(|error| causes(&error));
