@@ -48,11 +48,11 @@ pub(crate) const STEPS: &[Step] = &[
     // Scenes that run two at a time, the longest first.
     step("failover", SUITE, PACKAGED, Required, Waiting, hosts::failover),
     step("healing", &[Release], PACKAGED, Required, Waiting, hosts::healing),
+    step("alerts", &[Release], PACKAGED, Required, Waiting, hosts::alerts),
     step("first-site", SUITE, PACKAGED, Required, Waiting, hosts::first_site),
     step("year", SUITE, PACKAGED, Required, Waiting, hosts::year),
     step("distribution", SUITE, PACKAGED, Required, Waiting, hosts::distribution),
     step("operations", SUITE, PACKAGED, Required, Waiting, hosts::operations),
-    step("alerts", &[Release], PACKAGED, Required, Waiting, hosts::alerts),
     step("https", SUITE, PACKAGED, Required, Waiting, hosts::https),
     step("faults", SUITE, PACKAGED, Required, Waiting, hosts::faults),
     step("servicing", SUITE, PACKAGED, Required, Waiting, hosts::servicing),

@@ -30,7 +30,6 @@ const ANSWER_ANY_REQUEST: [&str; 8] = [
 type Values = BTreeMap<&'static str, String>;
 
 #[tokio::test(flavor = "multi_thread")]
-#[expect(clippy::print_stdout, reason = "it reports how much it has covered")]
 async fn no_call_shows_or_changes_another_app() {
     let shared = SharedCluster::start().await;
     let channel = connect(Path::new(&shared.key)).await;
@@ -77,8 +76,7 @@ async fn no_call_shows_or_changes_another_app() {
         }
     }
     escapes.extend(shared.changes_elsewhere().await.iter().map(ToString::to_string));
-    println!("limited_key_escapes {} in {methods} calls", escapes.len());
-    assert_eq!(escapes, [""; 0]);
+    super::escapes::expect_none(&escapes, methods, "calls");
     assert_eq!(answered, BTreeSet::from(ANSWER_ANY_REQUEST));
 }
 

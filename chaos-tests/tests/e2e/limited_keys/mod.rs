@@ -2,6 +2,7 @@
 
 mod api;
 mod dashboard;
+mod escapes;
 mod expiry;
 mod releases;
 mod shared_cluster;

@@ -77,7 +77,6 @@ upgrade.promote = 'manual'
 upgrade.gates.errors = 'fail'";
 
 #[tokio::test(flavor = "multi_thread")]
-#[expect(clippy::print_stdout, reason = "it reports how much it has covered")]
 async fn only_the_listed_keys_of_its_own_app_can_change() {
     let shared = SharedCluster::start().await;
     let ctl = shared.test.ctl();
@@ -94,8 +93,7 @@ async fn only_the_listed_keys_of_its_own_app_can_change() {
             escapes.push(format!("{changes}: {refusal}"));
         }
     }
-    println!("limited_key_escapes {} in {} spec keys", escapes.len(), REFUSED.len());
-    assert_eq!(escapes, [""; 0]);
+    super::escapes::expect_none(&escapes, REFUSED.len(), "spec_keys");
     for app in ["production", "new"] {
         assert_says(&apply(app, "").await, &["is limited to staging"]);
     }

@@ -27,17 +27,8 @@ pub(crate) fn failover(job: &mut Job<'_>) -> anyhow::Result<()> {
         ];
         return chaos::each(job, lines, play);
     }
-    let cases = vec![
-        "firewall",
-        "hold",
-        "partial-outage",
-        "database",
-        "canary",
-        "reboot",
-        "trust",
-        "streams",
-        "silent-database",
-    ];
+    let cases =
+        vec!["firewall", "hold", "partial-outage", "canary", "reboot", "trust", "streams", "silent-database"];
     let case = job.sample(1, cases)?.concat();
     play(job, &format!("3 --debian 13 failover --case drain,takeover,crash-loop,hang,{case}"))
 }
@@ -49,7 +40,7 @@ pub(crate) fn healing(job: &mut Job<'_>) -> anyhow::Result<()> {
 
 /// The whole suite `failover` includes these.
 pub(crate) fn alerts(job: &mut Job<'_>) -> anyhow::Result<()> {
-    play_all_or_one(job, &["3 failover --case failing-site", "3 failover --case false-alerts"])
+    play(job, "3 failover --case failing-site,false-alerts,database")
 }
 
 pub(crate) fn first_site(job: &mut Job<'_>) -> anyhow::Result<()> {

@@ -38,10 +38,14 @@ pub(crate) fn of_level(job: &mut Job<'_>) -> anyhow::Result<()> {
         return run(job, Slow::Also, "all()");
     }
     match job.run.level {
-        Level::Check => run(job, Slow::Never, &of_changed_files(job)?),
+        Level::Check => {
+            let filter = of_changed_files(job)?;
+            run(job, Slow::Never, &filter)
+        }
         Level::Test => run(job, Slow::Never, QUICK),
         Level::Ci | Level::Release | Level::All | Level::Bench => {
-            run(job, Slow::Also, &with_some_slow_tests(job)?)
+            let filter = with_some_slow_tests(job)?;
+            run(job, Slow::Also, &filter)
         }
     }
 }
@@ -131,7 +135,7 @@ fn list(job: &Job<'_>, slow: Slow, filter: &str) -> anyhow::Result<Vec<String>> 
     Ok(listed.lines().map(str::to_owned).collect())
 }
 
-fn run(job: &Job<'_>, slow: Slow, chosen: &str) -> anyhow::Result<()> {
+fn run(job: &mut Job<'_>, slow: Slow, chosen: &str) -> anyhow::Result<()> {
     let filter = without_unmet_needs(job, slow, chosen)?;
     let mut command = nextest(job, "run", slow, &filter);
     // A VM that waits busily takes a core from the other tests. This reaches mix; see also `Checkout`.
@@ -141,7 +145,15 @@ fn run(job: &Job<'_>, slow: Slow, chosen: &str) -> anyhow::Result<()> {
     if env::var_os("TMPDIR").is_none() && can_hold_clusters("/dev/shm") {
         command.env("TMPDIR", "/dev/shm");
     }
-    let code = job.exit_code(&mut command)?;
+    let figures = job.run.root.join(&job.directory).join("figures");
+    if figures.exists() {
+        fs::remove_dir_all(&figures)?;
+    }
+    fs::create_dir_all(&figures)?;
+    let code = job.exit_code(command.env("FIGURES_DIRECTORY", &figures))?;
+    for report in fs::read_dir(figures)? {
+        job.collect(&report?.path())?;
+    }
     let times = job.run.root.join("target/nextest/quick/junit.xml");
     if times.exists() {
         fs::rename(times, job.run.root.join(&job.directory).join("junit.xml"))?;
