@@ -23,6 +23,8 @@ pub(crate) struct Deployed {
     revision: Option<v1::PastPair>,
     /// The newest deploy or rollback that completed. The history of revisions does not show a rollback.
     last: Option<v1::RolloutSummary>,
+    /// The versions that were deployed before `last`, if that is a rollback, and after the version that it went back to.
+    undone: Vec<String>,
 }
 
 impl Deployed {
@@ -66,12 +68,24 @@ impl Deployed {
             Err(error) if error.has_code("not-found") => return Ok(Self::default()),
             found => found?,
         };
-        let last = answer(rollouts)?.rollouts.into_iter().find(|one| {
+        let mut completed = answer(rollouts)?.rollouts;
+        completed.retain(|one| {
             one.phase() == v1::Phase::Completed
                 && one.goal() != v1::PlanGoal::Restart
                 && one.started_by != CLUSTER
         });
-        Ok(Self { app, revision: history.into_iter().next(), last })
+        let undone = undone_versions(&completed);
+        Ok(Self { app, revision: history.into_iter().next(), last: completed.into_iter().next(), undone })
+    }
+
+    /// After a rollback, the checkout still has the bad commit, and a deploy for a new secret would bring it back.
+    pub(crate) fn undoes_rollback(&self, version: &str) -> Option<Message> {
+        let last = self.last.as_ref().filter(|_| self.undone.iter().any(|undone| undone == version))?;
+        let v1::RolloutSummary { id, app, started_by, .. } = last;
+        Some(message!(
+            "{started_by} rolled back {version} in rollout {id}, and this deploys it again";
+            hint: "revert or fix its commit first; to apply only new secrets, run `relupctl plan {app}`"
+        ))
     }
 
     /// What another command has deployed, rolled back or applied since `earlier`. A restart or a catch-up is no change.
@@ -145,6 +159,17 @@ fn is_by(revision: &v1::PastPair, caller: &v1::GetCallerResponse) -> bool {
     revision.by == caller.name || (caller_uid.is_some() && caller_uid == author_uid)
 }
 
+/// `completed` has the newest rollout first.
+fn undone_versions(completed: &[v1::RolloutSummary]) -> Vec<String> {
+    match completed {
+        [last, earlier @ ..] if last.goal() == v1::PlanGoal::Earlier => {
+            let versions = earlier.iter().map(|rollout| &rollout.version);
+            versions.take_while(|version| **version != last.version).cloned().collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -159,7 +184,34 @@ mod tests {
             started_by: "ci".to_owned(),
             ..Default::default()
         };
-        Deployed { app: Some(app), revision: Some(revision), last: Some(last) }
+        Deployed { app: Some(app), revision: Some(revision), last: Some(last), undone: Vec::new() }
+    }
+
+    #[test]
+    fn a_version_counts_as_rolled_back_until_the_next_deploy() {
+        use v1::PlanGoal::{Earlier, Version};
+        let undone = |rollouts: &[(v1::PlanGoal, &str)]| {
+            let summary = |(goal, version): &(v1::PlanGoal, &str)| v1::RolloutSummary {
+                goal: (*goal).into(),
+                version: (*version).to_owned(),
+                ..Default::default()
+            };
+            undone_versions(&Vec::from_iter(rollouts.iter().map(summary)))
+        };
+        assert_eq!(
+            undone(&[(Earlier, "1"), (Version, "3"), (Version, "2"), (Version, "1"), (Version, "0")]),
+            ["3", "2"]
+        );
+        assert!(undone(&[(Version, "3"), (Earlier, "1"), (Version, "2"), (Version, "1")]).is_empty());
+        assert!(
+            undone(&[(Earlier, "2"), (Version, "2"), (Version, "1")]).is_empty(),
+            "only settings went back"
+        );
+
+        let after_rollback = Deployed { undone: vec!["2".to_owned()], ..deployed("1", "r3", "a") };
+        let warning = after_rollback.undoes_rollback("2").unwrap().text;
+        assert_eq!(warning, "ci rolled back 2 in rollout r3, and this deploys it again");
+        assert!(after_rollback.undoes_rollback("3").is_none());
     }
 
     #[test]

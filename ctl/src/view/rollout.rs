@@ -6,6 +6,7 @@ use crate::connection::present;
 use crate::error::exit::Exit;
 use crate::output::{fields, human, one_line, table, with_hints};
 use jiff::Timestamp;
+use relupd_core::message;
 use relupd_core::message::quoted;
 use relupd_proto::api::v1;
 
@@ -129,9 +130,19 @@ pub(crate) fn success_text(rollout: &v1::Rollout, now: Timestamp) -> Option<Stri
         observed_text(&rollout.nodes, false)
             .unwrap_or_else(|| "only the health checks verified it".to_owned()),
     );
-    // Trouble on unchanged nodes is the one warning that the counts above do not show.
-    if rollout.nodes.iter().flat_map(|node| &node.warnings).any(|warning| warning.gate == "peers") {
+    let warnings = || rollout.nodes.iter().flat_map(|node| &node.warnings);
+    // The counts above show neither trouble on unchanged nodes, nor why a crash in the new code did not halt the rollout.
+    let has_own_crash = warnings().any(|warning| warning.in_changed_code);
+    if has_own_crash || warnings().any(|warning| warning.gate == "peers") {
         lines.extend(warnings_text(&rollout.nodes));
+    }
+    if has_own_crash && summary.goal() == v1::PlanGoal::Version {
+        let app = &summary.app;
+        let warning = message!(
+            "warning: code that this release changes has crashed, although the gates have passed";
+            hint: "see `relupctl app errors {app}`; to undo the deploy, run `relupctl rollback {app}`"
+        );
+        lines.push(with_hints(&warning.line()));
     }
     let checks = rollout.nodes.iter().map(|node| (node.node_name.as_str(), node.checks.as_slice()));
     lines.extend(checks_text(checks, false).map(|text| format!("checks:\n{text}")));
@@ -302,6 +313,31 @@ pub(crate) fn why_text(explained: &v1::ExplainRolloutResponse, now: Timestamp) -
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_deploy_that_completes_with_a_crash_in_changed_code_says_how_to_undo_it() {
+        let text = |in_changed_code, goal: v1::PlanGoal| {
+            let warning =
+                v1::Finding { text: "all from one client".to_owned(), in_changed_code, ..Default::default() };
+            let node = v1::NodeProgress {
+                step: v1::NodeStep::Committed.into(),
+                warnings: vec![warning],
+                ..Default::default()
+            };
+            let summary = v1::RolloutSummary {
+                app: "shop".to_owned(),
+                phase: v1::Phase::Completed.into(),
+                goal: goal.into(),
+                ..Default::default()
+            };
+            let rollout = v1::Rollout { summary: Some(summary), nodes: vec![node], ..Default::default() };
+            success_text(&rollout, Timestamp::UNIX_EPOCH).unwrap()
+        };
+        let own = text(true, v1::PlanGoal::Version);
+        assert!(own.contains("all from one client") && own.contains("relupctl rollback shop"), "{own}");
+        assert!(!text(false, v1::PlanGoal::Version).contains("warning"));
+        assert!(!text(true, v1::PlanGoal::Earlier).contains("relupctl rollback"));
+    }
 
     #[test]
     fn only_judged_nodes_say_what_they_saw() {

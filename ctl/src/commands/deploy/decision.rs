@@ -100,6 +100,7 @@ pub(super) fn preview(spec: &AppSpec, facts: &Facts) -> Preview {
     let own = [
         cookie::warning(spec, facts.has_new_cookie, &planned.changed_keys).map(Message::from),
         facts.missing_work.clone(),
+        facts.deployed.undoes_rollback(&facts.release.version),
         facts.reverted_keys.clone(),
         facts.incomplete_checks.clone(),
         maintenance.map(|maintenance| Message::from_line(&maintenance.text)),

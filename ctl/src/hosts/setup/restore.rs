@@ -90,6 +90,10 @@ impl Restore<'_> {
             "warning: operators, CI keys and upgrade keys that you have revoked since the backup work again";
             hint: "check `relupctl operator list` and `relupctl audit`, and pass --ci-key again if you have replaced it"
         ));
+        format.note(message!(
+            "warning: secrets have the values that they had at the time of the backup";
+            hint: "set any that you have replaced since, and deploy"
+        ));
         Ok(())
     }
 

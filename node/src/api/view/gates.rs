@@ -77,7 +77,11 @@ pub(super) fn late_crash_note(state: &ClusterState, app: &App, report: &CrashRep
     let text = words::late_crash(name.as_str(), &report.crash, commit, &node_name(state, report.node));
     let note = Message::from(text).with_hint(format!("see `relupctl app errors {name}`"));
     let can_roll_back = app.history.len() > 1 && app.rollout.is_none();
-    if report.crash.since.is_some() {
+    if is_lost_connection(&report.crash.signature) {
+        note.with_hint(
+            "a connection has failed, so first check the database or service that the app connects to",
+        )
+    } else if report.crash.since.is_some() {
         note.with_hint(format!(
             "that rollout may have left a value that the running code cannot handle; if the crash continues, run \
              `relupctl restart {name}`"
@@ -91,6 +95,12 @@ pub(super) fn late_crash_note(state: &ClusterState, app: &App, report: &CrashRep
     } else {
         note
     }
+}
+
+/// A signature starts with the type of the error. Ecto, Mint, Redix and others end the names of theirs alike.
+fn is_lost_connection(signature: &str) -> bool {
+    let kind = signature.split(' ').next().unwrap_or_default();
+    kind.ends_with("ConnectionError") || kind.ends_with("TransportError") || kind == "econnrefused"
 }
 
 /// The finding that halted the rollout, if one did.
@@ -151,5 +161,10 @@ mod tests {
             let shown = late_crashes(&state, &app, at);
             assert!(shown[0].text.ends_with(end), "{shown:?}");
         }
+
+        app.late_crashes[0].crash.signature =
+            "DBConnection.ConnectionError in Shop.Catalog.list/0".to_owned();
+        let shown = &late_crashes(&state, &app, at)[0].text;
+        assert!(shown.contains("check the database") && !shown.contains("rollback"), "{shown}");
     }
 }
