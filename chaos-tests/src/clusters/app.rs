@@ -128,8 +128,9 @@ impl ClusteredApp {
         self.checkout.edit(SPEC, "[environment]", &environment)?;
         self.checkout.edit(SPEC, "127.0.0.1", "{{node.address}}")?;
         // Messages arrive while a VM boots, which would make their handlers start-up code and rule out a hot deploy.
-        let handlers =
-            "safe_modules = ['Chat.Message', 'Chat.Presence', 'Chat.Stock', 'Chat.Topic', 'Chat.User']";
+        // So would a member of Ra that is still starting when the record of a slow boot ends.
+        let handlers = "safe_modules = ['Chat.Message', 'Chat.Presence', 'Chat.Stock', 'Chat.Topic', 'Chat.User', \
+                        'Tally.Router', 'ra_server_proc']";
         self.checkout.edit(SPEC, "[upgrade]", &format!("[upgrade]\n{handlers}"))?;
         self.checkout.edit(SPEC, "[proxy]", &format!("[proxy]\nports = {ports:?}"))?;
         self.checkout.edit(

@@ -64,10 +64,11 @@ pub(crate) const STEPS: &[Step] = &[
     step("rehearsals", SUITE, PACKAGED, Required, Waiting, hosts::rehearsals),
     step("realistic", &[Release], PACKAGED, Required, Waiting, hosts::realistic),
     step("sites", &[Release], PACKAGED, Required, Waiting, hosts::sites),
-    step("changes", SUITE, PACKAGED, No, Waiting, suites::changes),
-    step("clusters", SUITE, PACKAGED, Required, Waiting, suites::clusters),
     step("compare", SUITE, PACKAGED, Required, Waiting, suites::compare),
     step("bench", SUITE, PACKAGED, No, Waiting, suites::bench),
+    // Each of these compiles releases while several VMs are under load, so together they would starve each other.
+    step("changes", SUITE, PACKAGED, No, Busy, suites::changes),
+    step("clusters", SUITE, PACKAGED, Required, Busy, suites::clusters),
     // A host that boots would keep the disks of the crash matrix busy, which is another reason to run that apart.
     step("proxy", SUITE, PACKAGED, Required, Busy, hosts::proxy),
     step("crash-matrix", SUITE, &["samples", "harness"], Required, Busy, suites::crash_matrix),
