@@ -273,7 +273,12 @@ pub(super) fn failing_nodes_go_first(before: &ClusterState, after: &ClusterState
     changed_rollouts(Some(before), after).find_map(|rollout| {
         let was = before.rollouts.get(&rollout.id)?;
         let (node, _) = rollout.nodes.iter().find(|(node, now)| {
-            now.failing.is_none() && now.touched.is_some() && was.nodes[node].touched.is_none()
+            // The failing nodes may need it for a quorum, and it has nothing to lose.
+            let is_new_member = rollout.spec.min_healthy.is_some() && rollout.from_of(**node).is_none();
+            now.failing.is_none()
+                && !is_new_member
+                && now.touched.is_some()
+                && was.nodes[node].touched.is_none()
         })?;
         let is_open = |step: &Step| !step.is_proved() && !matches!(step, Step::Skipped { .. });
         let (other, _) = rollout.nodes.iter().find(|(_, now)| now.failing.is_some() && is_open(&now.step))?;
@@ -303,4 +308,36 @@ pub fn an_effect_does_not_outlast_a_newer_order(
     ends_after.is_none_or(|after| after > TIME_TO_END).then(|| {
         broken("S2", format!("node {node} has a newer order, and drops its effect after {ends_after:?}"))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use relupd_core::ids::Generation;
+    use relupd_core::samples;
+    use relupd_core::spec::MinHealthy;
+    use relupd_core::state::failing::Failing;
+    use relupd_core::state::rollout::Phase;
+    use std::sync::Arc;
+
+    /// Whether the second node may be changed while the first is failing.
+    fn is_allowed(min_healthy: Option<MinHealthy>, is_installed: bool) -> bool {
+        let mut rollout = samples::rollout(Phase::Rolling, [Step::Planned, Step::Planned]);
+        rollout.spec.min_healthy = min_healthy;
+        if !is_installed {
+            Arc::make_mut(&mut rollout.plan).steps[1].from = None;
+        }
+        Arc::make_mut(rollout.nodes.get_mut(&samples::node(1)).unwrap()).failing = Some(Failing::Unhealthy);
+        Arc::make_mut(rollout.nodes.get_mut(&samples::node(2)).unwrap()).touched = None;
+        let before = samples::cluster_with(rollout.clone());
+        Arc::make_mut(rollout.nodes.get_mut(&samples::node(2)).unwrap()).touched = Some(Generation(1));
+        failing_nodes_go_first(&before, &samples::cluster_with(rollout)).is_none()
+    }
+
+    #[test]
+    fn only_a_new_member_of_a_quorum_may_go_before_a_failing_node() {
+        assert!(is_allowed(Some(MinHealthy::Majority), false));
+        assert!(!is_allowed(Some(MinHealthy::Majority), true));
+        assert!(!is_allowed(None, false));
+    }
 }

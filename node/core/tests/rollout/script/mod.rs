@@ -144,6 +144,7 @@ scenarios! {
     min_healthy_refuses
     min_healthy_waits
     quorum_starts_together
+    new_node_completes_a_quorum
 }
 
 /// The state that each scenario ends in. The digests of a released format never change.
