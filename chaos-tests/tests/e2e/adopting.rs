@@ -107,7 +107,7 @@ async fn an_app_that_stops_before_it_is_adopted_is_started_by_its_own_script() {
         !started.is_same_vm(&by_hand) && started.process.environment().contains_key("RELUPD_SET_BY_SCRIPT")
     );
     test.wait_until_app_is_healthy(APP).await;
-    assert_says(&ctl.expect_refusal(&["app", "adopt", APP]).await.unwrap(), &["relupctl plan shop"]);
+    assert_says(&ctl.expect_refusal(&["app", "adopt", APP]).await.unwrap(), &["relupctl deploy"]);
     let rolled = ctl.roll(APP, "0.1.0").await.unwrap();
     assert_eq!(rolled.summary.phase, "completed", "{}", rolled.summary.reason);
 }

@@ -14,6 +14,8 @@ const CAUSE: &str = "port 80 is held by other-server.service";
 pub(super) async fn play(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
     // `status` would report the failed requests of an earlier case first.
     wait::until("status says that shop is healthy", PATIENCE, async || {
+        // Only successful requests end a failure.
+        site.get(0, "/host").await?;
         let status = site.hosts.ctl(0)?.run(&["status"]).await?.stdout;
         ensure!(status.contains("shop is healthy"), "{status}");
         Ok(Some(()))
