@@ -78,9 +78,14 @@ pub(super) fn late_crash_note(state: &ClusterState, app: &App, report: &CrashRep
     let note = Message::from(text).with_hint(format!("see `relupctl app errors {name}`"));
     let can_roll_back = app.history.len() > 1 && app.rollout.is_none();
     if is_lost_connection(&report.crash.signature) {
-        note.with_hint(
+        let note = note.with_hint(
             "a connection has failed, so first check the database or service that the app connects to",
-        )
+        );
+        if can_roll_back && !report.in_outage {
+            note.with_hint(format!("if that is up, undo the deploy with `relupctl rollback {name}`"))
+        } else {
+            note
+        }
     } else if report.crash.since.is_some() {
         note.with_hint(format!(
             "that rollout may have left a value that the running code cannot handle; if the crash continues, run \
@@ -164,7 +169,11 @@ mod tests {
 
         app.late_crashes[0].crash.signature =
             "DBConnection.ConnectionError in Shop.Catalog.list/0".to_owned();
-        let shown = &late_crashes(&state, &app, at)[0].text;
-        assert!(shown.contains("check the database") && !shown.contains("rollback"), "{shown}");
+        for in_outage in [false, true] {
+            app.late_crashes[0].in_outage = in_outage;
+            let shown = &late_crashes(&state, &app, at)[0].text;
+            assert!(shown.contains("first check the database"), "{shown}");
+            assert_eq!(shown.contains("if that is up, undo the deploy"), !in_outage, "{shown}");
+        }
     }
 }
