@@ -34,7 +34,9 @@ check(Name, Work, IsStuck) ->
     [gen_server:cast(Server, Work) || _ <- lists:seq(1, 1000)],
     [spawn(fun() -> catch call(Server, Work) end) || Name =/= has_no_caller],
     Flood = spawn(fun Loop() -> gen_server:cast(Server, Work), timer:sleep(20), Loop() end),
-    IsFound = fun() -> lists:keymember(atom_to_binary(Name), 1, relupd_vitals:blocked(800)) end,
+    %% On a busy machine, a message that arrives can hide one that is taken. So a slow server gets the daemon's nine seconds.
+    WatchFor = case IsStuck of true -> 800; false -> 9000 end,
+    IsFound = fun() -> lists:keymember(atom_to_binary(Name), 1, relupd_vitals:blocked(WatchFor)) end,
     %% An inspection that begins while the server is still at work finds nothing.
     {Name, IsStuck} = {Name, IsFound() orelse IsFound() orelse (IsStuck andalso until(IsFound))},
     exit(Flood, kill),
