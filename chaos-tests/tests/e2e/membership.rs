@@ -142,7 +142,7 @@ async fn a_removed_node_reports_its_removal_and_keeps_its_app() {
         .await
         .unwrap();
         let refused = removed.expect_refusal(&["cluster", "token"]).await.unwrap();
-        assert_says(&refused, &["removed from its cluster", "relupctl cluster join"]);
+        assert_says(&refused, &["removed from its cluster", "relupctl setup HOST"]);
         // A dead VM is started again, even by a daemon that has nothing but its state file.
         let before = AppSnapshot::take(app).await.unwrap();
         before.process.signal(Signal::KILL, false);
