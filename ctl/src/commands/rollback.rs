@@ -42,13 +42,13 @@ pub(crate) async fn run(args: RollbackArgs, scope: &Scope) -> anyhow::Result<Exi
     if !args.dry_run {
         return start_with_consent(request, session, args.watch, Override::default(), args.consent).await;
     }
-    if let Some(failure) =
-        Recent::read(&session, &request.app).await.and_then(|recent| recent.undone_deploy())
-    {
+    let recent = Recent::read(&session, &request.app).await;
+    let command = dry_run_command(&request);
+    let exit = plan::show(args.consent.skip.added_to(request), &command, &session).await?;
+    if let Some(failure) = recent.and_then(|recent| recent.undone_deploy()) {
         session.format.note(failure.context("warning"));
     }
-    let command = dry_run_command(&request);
-    plan::show(args.consent.skip.added_to(request), &command, &session).await
+    Ok(exit)
 }
 
 /// The name of an app starts with a letter, so a word that starts with a digit is a version of the project's app.

@@ -23,7 +23,14 @@ pub(crate) struct Deployed {
     revision: Option<v1::PastPair>,
     /// The newest deploy or rollback that completed. The history of revisions does not show a rollback.
     last: Option<v1::RolloutSummary>,
-    /// The versions that were deployed before `last`, if that is a rollback, and after the version that it went back to.
+    /// The last rollback, unless another version has been deployed since.
+    rollback: Option<Rollback>,
+}
+
+#[derive(Clone, Debug)]
+struct Rollback {
+    rollout: v1::RolloutSummary,
+    /// The versions that were deployed after the one that it went back to.
     undone: Vec<String>,
 }
 
@@ -74,14 +81,15 @@ impl Deployed {
                 && one.goal() != v1::PlanGoal::Restart
                 && one.started_by != CLUSTER
         });
-        let undone = undone_versions(&completed);
-        Ok(Self { app, revision: history.into_iter().next(), last: completed.into_iter().next(), undone })
+        let rollback = last_rollback(&completed);
+        Ok(Self { app, revision: history.into_iter().next(), last: completed.into_iter().next(), rollback })
     }
 
     /// After a rollback, the checkout still has the bad commit, and a deploy for a new secret would bring it back.
     pub(crate) fn undoes_rollback(&self, version: &str) -> Option<Message> {
-        let last = self.last.as_ref().filter(|_| self.undone.iter().any(|undone| undone == version))?;
-        let v1::RolloutSummary { id, app, started_by, .. } = last;
+        let rollback =
+            self.rollback.as_ref().filter(|rollback| rollback.undone.iter().any(|one| one == version))?;
+        let v1::RolloutSummary { id, app, started_by, .. } = &rollback.rollout;
         Some(message!(
             "{started_by} rolled back {version} in rollout {id}, and this deploys it again";
             hint: "revert or fix its commit first; to apply only new secrets, run `relupctl plan {app}`"
@@ -159,15 +167,15 @@ fn is_by(revision: &v1::PastPair, caller: &v1::GetCallerResponse) -> bool {
     revision.by == caller.name || (caller_uid.is_some() && caller_uid == author_uid)
 }
 
-/// `completed` has the newest rollout first.
-fn undone_versions(completed: &[v1::RolloutSummary]) -> Vec<String> {
-    match completed {
-        [last, earlier @ ..] if last.goal() == v1::PlanGoal::Earlier => {
-            let versions = earlier.iter().map(|rollout| &rollout.version);
-            versions.take_while(|version| **version != last.version).cloned().collect()
-        }
-        _ => Vec::new(),
-    }
+/// `completed` has the newest rollout first. Those that only changed settings after the rollback are passed over.
+fn last_rollback(completed: &[v1::RolloutSummary]) -> Option<Rollback> {
+    let current = &completed.first()?.version;
+    let switch = completed.iter().position(|rollout| rollout.version != *current)?;
+    let (of_current, earlier) = completed.split_at(switch);
+    let rollout = of_current.last().filter(|rollout| rollout.goal() == v1::PlanGoal::Earlier)?.clone();
+    let versions = earlier.iter().map(|rollout| &rollout.version);
+    let undone = versions.take_while(|version| *version != current).cloned().collect();
+    Some(Rollback { rollout, undone })
 }
 
 #[cfg(test)]
@@ -184,7 +192,7 @@ mod tests {
             started_by: "ci".to_owned(),
             ..Default::default()
         };
-        Deployed { app: Some(app), revision: Some(revision), last: Some(last), undone: Vec::new() }
+        Deployed { app: Some(app), revision: Some(revision), last: Some(last), rollback: None }
     }
 
     #[test]
@@ -196,7 +204,8 @@ mod tests {
                 version: (*version).to_owned(),
                 ..Default::default()
             };
-            undone_versions(&Vec::from_iter(rollouts.iter().map(summary)))
+            let rollback = last_rollback(&Vec::from_iter(rollouts.iter().map(summary)));
+            rollback.map(|rollback| rollback.undone).unwrap_or_default()
         };
         assert_eq!(
             undone(&[(Earlier, "1"), (Version, "3"), (Version, "2"), (Version, "1"), (Version, "0")]),
@@ -208,7 +217,15 @@ mod tests {
             "only settings went back"
         );
 
-        let after_rollback = Deployed { undone: vec!["2".to_owned()], ..deployed("1", "r3", "a") };
+        assert_eq!(
+            undone(&[(Version, "1"), (Earlier, "1"), (Version, "2"), (Version, "1")]),
+            ["2"],
+            "new secrets were applied since"
+        );
+
+        let mut after_rollback = deployed("1", "r3", "a");
+        let rollout = after_rollback.last.clone().unwrap();
+        after_rollback.rollback = Some(Rollback { rollout, undone: vec!["2".to_owned()] });
         let warning = after_rollback.undoes_rollback("2").unwrap().text;
         assert_eq!(warning, "ci rolled back 2 in rollout r3, and this deploys it again");
         assert!(after_rollback.undoes_rollback("3").is_none());

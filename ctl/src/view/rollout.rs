@@ -136,10 +136,18 @@ pub(crate) fn success_text(rollout: &v1::Rollout, now: Timestamp) -> Option<Stri
     if has_own_crash || warnings().any(|warning| warning.gate == "peers") {
         lines.extend(warnings_text(&rollout.nodes));
     }
-    if has_own_crash && summary.goal() == v1::PlanGoal::Version {
+    let mut observed = rollout.nodes.iter().filter_map(|node| node.observed.as_ref());
+    let has_failed_requests = observed.any(|observed| observed.failed_requests() > 0);
+    let is_upgrade = summary.goal() == v1::PlanGoal::Version && method != v1::Method::First;
+    if is_upgrade && (has_own_crash || has_failed_requests) {
         let app = &summary.app;
+        let what = if has_own_crash {
+            "code that this release changes has crashed"
+        } else {
+            "some requests have failed"
+        };
         let warning = message!(
-            "warning: code that this release changes has crashed, although the gates have passed";
+            "warning: {what}, although the gates have passed";
             hint: "see `relupctl app errors {app}`; to undo the deploy, run `relupctl rollback {app}`"
         );
         lines.push(with_hints(&warning.line()));
@@ -315,13 +323,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deploy_that_completes_with_a_crash_in_changed_code_says_how_to_undo_it() {
-        let text = |in_changed_code, goal: v1::PlanGoal| {
+    fn a_deploy_that_completes_with_a_crash_or_failed_requests_says_how_to_undo_it() {
+        let text = |in_changed_code, failed, goal: v1::PlanGoal| {
             let warning =
                 v1::Finding { text: "all from one client".to_owned(), in_changed_code, ..Default::default() };
             let node = v1::NodeProgress {
                 step: v1::NodeStep::Committed.into(),
                 warnings: vec![warning],
+                observed: Some(v1::Observed { failed_requests: Some(failed), ..Default::default() }),
                 ..Default::default()
             };
             let summary = v1::RolloutSummary {
@@ -333,10 +342,15 @@ mod tests {
             let rollout = v1::Rollout { summary: Some(summary), nodes: vec![node], ..Default::default() };
             success_text(&rollout, Timestamp::UNIX_EPOCH).unwrap()
         };
-        let own = text(true, v1::PlanGoal::Version);
+        let own = text(true, 0, v1::PlanGoal::Version);
         assert!(own.contains("all from one client") && own.contains("relupctl rollback shop"), "{own}");
-        assert!(!text(false, v1::PlanGoal::Version).contains("warning"));
-        assert!(!text(true, v1::PlanGoal::Earlier).contains("relupctl rollback"));
+        let failed = text(false, 3, v1::PlanGoal::Version);
+        assert!(
+            failed.contains("requests have failed") && failed.contains("relupctl rollback shop"),
+            "{failed}"
+        );
+        assert!(!text(false, 0, v1::PlanGoal::Version).contains("warning"));
+        assert!(!text(true, 0, v1::PlanGoal::Earlier).contains("relupctl rollback"));
     }
 
     #[test]

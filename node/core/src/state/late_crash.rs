@@ -37,4 +37,11 @@ impl RepeatedCrash {
         let signature = signature[..signature.floor_char_boundary(MAX_SIGNATURE_BYTES)].to_owned();
         Self { version, signature, count, since: None }
     }
+
+    /// A signature starts with the type of the error. Ecto, Mint, Redix and others end the names of theirs alike.
+    #[must_use]
+    pub fn is_lost_connection(&self) -> bool {
+        let kind = self.signature.split(' ').next().unwrap_or_default();
+        kind.ends_with("ConnectionError") || kind.ends_with("TransportError") || kind == "econnrefused"
+    }
 }

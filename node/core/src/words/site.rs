@@ -62,6 +62,10 @@ pub fn site_failure(state: &ClusterState, app: &App, failure: &SiteFailure) -> M
         note.with_hint(format!(
             "it did not start with a deploy, so check what the app depends on, such as its database; {logs}"
         ))
+    } else if app.recent_crashes(failure.since).any(|report| report.crash.is_lost_connection()) {
+        note.with_hint(format!(
+            "a connection has failed, so first check the database or service that the app connects to; {logs}"
+        ))
     } else if failure.after.is_some() && failure.after == deployed_by && app.history.len() > 1 {
         note.with_hint(format!("{logs}; to undo the deploy, run `relupctl rollback {name}`"))
     } else {

@@ -146,6 +146,17 @@ fn a_rollback_is_advised_only_for_failures_that_began_with_the_deploy() {
 }
 
 #[test]
+fn a_database_that_stops_soon_after_a_deploy_is_no_reason_to_roll_back() {
+    let mut site = Site::just_deployed();
+    site.serve(30, GOOD);
+    let crash = RepeatedCrash::new(version("0.2.0"), "DBConnection.ConnectionError", 20);
+    site.world.apply_at(site.now, Command::ReportLateCrash { node: node(1), app: app(), crash }).unwrap();
+    site.serve(60, HALF);
+    let note = site.note();
+    assert!(note.contains("first check the database") && !note.contains("rollback"), "{note}");
+}
+
+#[test]
 fn a_release_that_has_never_served_is_not_excused() {
     let mut site = Site::just_deployed();
     site.serve(600, SILENT);

@@ -77,7 +77,7 @@ pub(super) fn late_crash_note(state: &ClusterState, app: &App, report: &CrashRep
     let text = words::late_crash(name.as_str(), &report.crash, commit, &node_name(state, report.node));
     let note = Message::from(text).with_hint(format!("see `relupctl app errors {name}`"));
     let can_roll_back = app.history.len() > 1 && app.rollout.is_none();
-    if is_lost_connection(&report.crash.signature) {
+    if report.crash.is_lost_connection() {
         let note = note.with_hint(
             "a connection has failed, so first check the database or service that the app connects to",
         );
@@ -100,12 +100,6 @@ pub(super) fn late_crash_note(state: &ClusterState, app: &App, report: &CrashRep
     } else {
         note
     }
-}
-
-/// A signature starts with the type of the error. Ecto, Mint, Redix and others end the names of theirs alike.
-fn is_lost_connection(signature: &str) -> bool {
-    let kind = signature.split(' ').next().unwrap_or_default();
-    kind.ends_with("ConnectionError") || kind.ends_with("TransportError") || kind == "econnrefused"
 }
 
 /// The finding that halted the rollout, if one did.
