@@ -13,7 +13,7 @@ use super::overlap::OverlapChecks;
 use super::start::StartChecks;
 use super::state::check_position;
 use super::{CheckedFor, WHAT};
-use crate::configuration::{StartAttempt, StartOutcome, start_files};
+use crate::configuration::{StartOutcome, start_files};
 use crate::error::Result;
 use crate::instance::files::WorkingFiles;
 use crate::observe::classify::{RawState, VmState};
@@ -89,9 +89,26 @@ impl Checker {
         let arguments = arguments.await?;
         checks.push(check(CheckName::ARGUMENTS, arguments));
         checks.extend(check_position(raw, transition));
-        let (hot, attempt) = self.inspect_and_try_start(raw, transition, purpose, &checks).await?;
+        let hot_from = transition.hot_from();
+        let mut hot = Vec::new();
+        if let Some(from) = hot_from {
+            hot = self.hot_checks.run(raw, [from, &transition.to.version], purpose, transition.hot).await?;
+        }
+        let with_hot = |others: &[Check]| {
+            let others = others.iter().cloned().map(PlannedCheck::from);
+            // A derived relup's verdict explains more than any other check, so it comes first.
+            let (verdict, hot): (Vec<_>, _) =
+                hot.iter().cloned().partition(|one| one.name == CheckName::DERIVED);
+            verdict.into_iter().chain(others).chain(hot).collect()
+        };
+        // The checks that follow start helper VMs, which can take minutes on a busy host.
+        if let Some(planned) = purpose.plan() {
+            planned.finished.set(with_hot(&checks));
+        }
         // A derived relup is hot only if the running VM has the very same runtime system.
         let is_running = hot.iter().any(is_hot_verdict);
+        let starts_alike = is_running && self.starts_alike(transition).await;
+        let attempt = self.start.start_attempt(raw, transition, purpose, starts_alike).await?;
         if let Some(entry) = registered.entry(&transition.to.version) {
             // Both VMs have the variables of the current settings.
             let has_booted =
@@ -109,7 +126,7 @@ impl Checker {
         checks.extend(check_own_files(&self.files, &transition.to.version).await);
         checks.extend(check_new_vm_name(&self.root, transition.old_version()).await?);
         // Without a VM to take the environment from, `release-handler` reports the problem.
-        if let (Some(from), VmState::Answers(_)) = (transition.hot_from(), &raw.process) {
+        if let (Some(from), VmState::Answers(_)) = (hot_from, &raw.process) {
             let is_derived = hot.iter().any(|one| one.name == CheckName::DERIVED);
             checks.extend(
                 self.start
@@ -118,37 +135,7 @@ impl Checker {
             );
             checks.push(check(CheckName::ONE_CONFIGURATION, self.start.check_one_configuration().await?));
         }
-        Ok(in_reading_order(&checks, &hot))
-    }
-
-    /// Returns the checks of a hot upgrade, and what a helper VM found out about the target's start.
-    async fn inspect_and_try_start(
-        &self,
-        raw: &RawState,
-        transition: &Transition,
-        purpose: CheckedFor<'_>,
-        earlier: &[Check],
-    ) -> Result<(Vec<PlannedCheck>, StartAttempt)> {
-        let inspect = async || match transition.hot_from() {
-            Some(from) => {
-                self.hot_checks.run(raw, [from, &transition.to.version], purpose, transition.hot).await
-            }
-            None => Ok(Vec::new()),
-        };
-        let Some(planned) = purpose.plan() else {
-            // A rollout needs the verdict first, because a hot one can make the helper VM unnecessary.
-            let hot = inspect().await?;
-            let starts_alike = hot.iter().any(is_hot_verdict) && self.starts_alike(transition).await;
-            let attempt = self.start.start_attempt(raw, transition, purpose, starts_alike).await?;
-            return Ok((hot, attempt));
-        };
-        let inspect_and_report = async {
-            // A helper VM can take minutes on a busy host, so these results do not wait for it.
-            inspect().await.inspect(|hot| planned.finished.set(in_reading_order(earlier, hot)))
-        };
-        let (hot, attempt) =
-            tokio::join!(inspect_and_report, self.start.start_attempt(raw, transition, purpose, false));
-        Ok((hot?, attempt?))
+        Ok(with_hot(&checks))
     }
 
     async fn starts_alike(&self, transition: &Transition) -> bool {
@@ -164,13 +151,6 @@ impl Checker {
     pub(crate) fn required_hardening<'a>(&'a self, purpose: CheckedFor<'a>) -> &'a BTreeSet<String> {
         purpose.spec().map_or(&self.settings.required_hardening, |spec| &spec.required_hardening)
     }
-}
-
-/// A derived relup's verdict explains more than any other check, so it comes first.
-fn in_reading_order(others: &[Check], hot: &[PlannedCheck]) -> Vec<PlannedCheck> {
-    let (verdict, hot): (Vec<_>, _) = hot.iter().cloned().partition(|one| one.name == CheckName::DERIVED);
-    let others = others.iter().cloned().map(PlannedCheck::from);
-    verdict.into_iter().chain(others).chain(hot).collect()
 }
 
 fn is_hot_verdict(found: &PlannedCheck) -> bool {
