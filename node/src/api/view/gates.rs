@@ -81,7 +81,7 @@ pub(super) fn late_crash_note(state: &ClusterState, app: &App, report: &CrashRep
         let note = note.with_hint(
             "a connection has failed, so first check the database or service that the app connects to",
         );
-        if can_roll_back && !report.in_outage {
+        if can_roll_back && !report.in_outage && report.crash.since.is_none() {
             note.with_hint(format!("if that is up, undo the deploy with `relupctl rollback {name}`"))
         } else {
             note
@@ -169,5 +169,10 @@ mod tests {
             assert!(shown.contains("first check the database"), "{shown}");
             assert_eq!(shown.contains("if that is up, undo the deploy"), !in_outage, "{shown}");
         }
+
+        app.late_crashes[0].in_outage = false;
+        app.late_crashes[0].crash.since = state.rollouts.keys().next().copied();
+        let shown = &late_crashes(&state, &app, at)[0].text;
+        assert!(shown.contains("first check the database") && !shown.contains("rollback"), "{shown}");
     }
 }
