@@ -51,6 +51,20 @@ check(slipped) ->
         true -> <<"1 process was in safe_points:work/1">> = iolist_to_binary(map_get(slipped, Report));
         false -> false = is_map_key(slipped, Report)
     end;
+%% No work is under way, so nothing shows that this acceptor is a source of work.
+check(backlog) ->
+    {ok, Listener} = gen_tcp:listen(0, [{ip, loopback}]),
+    {ok, Port} = inet:port(Listener),
+    Acceptor = spawn_link(fun() -> {ok, _} = gen_tcp:accept(Listener), work(fun() -> timer:sleep(infinity) end) end),
+    until(fun() -> erlang:process_info(Acceptor, current_function) =:= {current_function, {prim_inet, accept0, 3}} end),
+    Load = fun() ->
+        {ok, _} = gen_tcp:connect({127, 0, 0, 1}, Port, []),
+        until(fun() -> lists:member(Acceptor, suspended()) orelse ets:member(?MODULE, Acceptor) end),
+        [] = ets:tab2list(?MODULE),
+        ok
+    end,
+    {ok, _} = reach(#{patience => 60000}, Load),
+    until(fun() -> ets:member(?MODULE, Acceptor) end);
 %% OTP 29 loses the timeout of a process that is suspended just as it is due.
 check(timeouts) ->
     Sleepers = [spawn_link(fun() -> sleeper(1 + Number rem 7) end) || Number <- lists:seq(1, 100)],

@@ -76,6 +76,11 @@ fn work_that_begins_during_a_load_waits_or_is_reported() {
 }
 
 #[test]
+fn a_connection_that_arrives_during_a_load_waits_although_the_app_was_idle() {
+    run_with_modules("safe_points", "backlog", "the check has passed");
+}
+
+#[test]
 fn a_safe_point_loses_no_timeout() {
     run_with_modules("safe_points", "timeouts", "the check has passed");
 }

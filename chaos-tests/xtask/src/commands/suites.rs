@@ -51,16 +51,30 @@ pub(crate) fn changes(job: &mut Job<'_>) -> anyhow::Result<()> {
         harness = OPTIMIZED;
         parts.push(format!("changes --seed {}", job.seed));
         if has_program("micromamba") {
+            check_safe_points(job)?;
             parts.push(newest);
         } else {
             job.skip("the newest OTP", "it needs micromamba, which installs it from conda-forge")?;
         }
     } else {
         harness = DEBUG;
+        check_safe_points(job)?;
         parts.push(format!("{newest} --generated 30 {}", job.sample(20, written_changes(job)?)?.join(" ")));
         parts.push("changes --only inspection_extra_mb".to_owned());
     }
     chaos::each(job, parts, |job, part| chaos::play_with(job, harness, PACKAGED, &part))
+}
+
+/// Safe points work differently from OTP 27 on, and the integration tests run these checks only on the system's OTP.
+fn check_safe_points(job: &mut Job<'_>) -> anyhow::Result<()> {
+    let out = "target/safe-points";
+    fs::create_dir_all(job.run.root.join(out))?;
+    job.run(&format!("{NEWEST_OTP}/bin/erlc -o {out} node/tests/erlang/safe_points.erl"))?;
+    let erl = format!("{NEWEST_OTP}/bin/erl -noshell -env ERL_CRASH_DUMP_SECONDS 0");
+    for check in ["backlog", "slipped", "timeouts"] {
+        job.run(&format!("timeout 300 {erl} -pa {out} node/otp/src/vm -run safe_points main {check}"))?;
+    }
+    Ok(())
 }
 
 fn written_changes(job: &Job<'_>) -> anyhow::Result<Vec<String>> {

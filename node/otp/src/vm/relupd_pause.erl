@@ -86,8 +86,9 @@ time_left(#state{until = Until}) -> max(0, Until - relupd_sys:now_ms()).
 
 handle({set, Wanted}, #state{paused = Paused, most = Most} = State) ->
     maps:foreach(fun resume/2, difference(Paused, Wanted)),
-    maps:foreach(fun suspend/2, difference(Wanted, Paused)),
-    State#state{paused = Wanted, most = max(Most, map_size(Wanted))};
+    %% The next call tries again to suspend a process that cannot be suspended now.
+    Missed = [Pid || {Pid, Method} <- maps:to_list(difference(Wanted, Paused)), suspend(Pid, Method) =:= false],
+    State#state{paused = maps:without(Missed, Wanted), most = max(Most, map_size(Wanted))};
 handle({freeze, Pids}, #state{frozen = Frozen} = State) ->
     lists:foreach(fun suspend_process/1, Pids),
     State#state{frozen = Pids ++ Frozen};

@@ -4,7 +4,8 @@
 %%   1. It waits for the jobs that are already running, so that a long one holds up no request.
 %%   2. The proxy holds new requests, the sources of other work are suspended, and open work finishes.
 %%   3. All of the app's processes are suspended, and checked once more. Nothing can begin between that and the load.
-%%      Where that would harm them, they are checked again after the load, and work that has slipped in is reported.
+%%      Where that would harm them, only the acceptors are suspended, and the connections that they have just accepted get time
+%%      to begin their work. The processes are then checked again after the load, and work that has slipped in is reported.
 -module(relupd_safe_point).
 -export([reach/3, take_over/2, enter/2]).
 -export_type([point/0]).
@@ -98,14 +99,20 @@ with_hold(#{can_hold := CanHold, max_suspend := MaxSuspend, uninterruptible := U
     end.
 
 settle(Point, Load) ->
-    case blockers(Point) =:= [] andalso Load(Point) of
+    case is_ready(Point) andalso Load(Point) of
         false -> wait(Point, Load);
         {missed, Checked} -> wait(Checked, Load);
         Outcome -> Outcome
     end.
 
+is_ready(#point{looks = Looks, sources = Sources} = Point) ->
+    blockers(Point) =:= [] andalso (relupd_pause:can_freeze() orelse relupd_sources:is_closed(Looks, Sources)).
+
 wait(#point{looks = Looks, sources = Before, pause = Pause} = Point, Load) ->
-    Sources = relupd_sources:update(Looks, Before),
+    Sources = case blockers(Point) of
+        [] -> relupd_sources:update(Looks, relupd_sources:close(Before));
+        _ -> relupd_sources:update(Looks, Before)
+    end,
     case elapsed(Point) < ?ATTEMPT_MS andalso relupd_pause:set(Pause, relupd_sources:paused(Sources)) of
         ok ->
             timer:sleep(?POLL_MS),
