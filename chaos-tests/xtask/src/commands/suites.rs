@@ -66,7 +66,7 @@ pub(crate) fn changes(job: &mut Job<'_>) -> anyhow::Result<()> {
 }
 
 /// Safe points work differently from OTP 27 on, and the integration tests run these checks only on the system's OTP.
-fn check_safe_points(job: &mut Job<'_>) -> anyhow::Result<()> {
+fn check_safe_points(job: &Job<'_>) -> anyhow::Result<()> {
     let out = "target/safe-points";
     fs::create_dir_all(job.run.root.join(out))?;
     job.run(&format!("{NEWEST_OTP}/bin/erlc -o {out} node/tests/erlang/safe_points.erl"))?;
