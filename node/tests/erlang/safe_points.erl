@@ -53,10 +53,7 @@ check(slipped) ->
     end;
 %% No work is under way, so nothing shows that this acceptor is a source of work.
 check(backlog) ->
-    {ok, Listener} = gen_tcp:listen(0, [{ip, loopback}]),
-    {ok, Port} = inet:port(Listener),
-    Acceptor = spawn_link(fun() -> {ok, _} = gen_tcp:accept(Listener), work(fun() -> timer:sleep(infinity) end) end),
-    until(fun() -> erlang:process_info(Acceptor, current_function) =:= {current_function, {prim_inet, accept0, 3}} end),
+    {Acceptor, Port} = acceptor(),
     Load = fun() ->
         {ok, _} = gen_tcp:connect({127, 0, 0, 1}, Port, []),
         until(fun() -> lists:member(Acceptor, suspended()) orelse ets:member(?MODULE, Acceptor) end),
@@ -65,6 +62,11 @@ check(backlog) ->
     end,
     {ok, _} = reach(#{patience => 60000}, Load),
     until(fun() -> ets:member(?MODULE, Acceptor) end);
+%% The limit is shorter than the usual grace period for new connections, and new loops keep starting.
+check(short_limit) ->
+    acceptor(),
+    spawn_link(fun Start() -> spawn_link(fun dozer/0), timer:sleep(20), Start() end),
+    {ok, _} = reach(#{patience => 60000, max_suspend => 35}, fun() -> ok end);
 %% OTP 29 loses the timeout of a process that is suspended just as it is due.
 check(timeouts) ->
     Sleepers = [spawn_link(fun() -> sleeper(1 + Number rem 7) end) || Number <- lists:seq(1, 100)],
@@ -109,7 +111,8 @@ reach(Options, Load) ->
     relupd_safe_point:reach(work_with(Options), [], fun(Point) -> relupd_safe_point:enter(Point, Load) end).
 
 work_with(Options) ->
-    Work = #{functions => #{?MODULE => [work, spawner, listener]}, loops => [{?MODULE, spawner, 1}, {?MODULE, listener, 0}],
+    Work = #{functions => #{?MODULE => [work, spawner, listener, dozer]},
+             loops => [{?MODULE, spawner, 1}, {?MODULE, listener, 0}, {?MODULE, dozer, 0}],
              dispatchers => #{}, receivers => [], uninterruptible => [], funs => [],
              patience => 0, max_suspend => 60000, can_hold => false},
     maps:merge(Work, Options).
@@ -118,6 +121,17 @@ sleeper(Milliseconds) ->
     timer:sleep(Milliseconds),
     true = ets:insert(?MODULE, {self()}),
     sleeper(Milliseconds).
+
+acceptor() ->
+    {ok, Listener} = gen_tcp:listen(0, [{ip, loopback}]),
+    {ok, Port} = inet:port(Listener),
+    Acceptor = spawn_link(fun() -> {ok, _} = gen_tcp:accept(Listener), work(fun() -> timer:sleep(infinity) end) end),
+    until(fun() -> erlang:process_info(Acceptor, current_function) =:= {current_function, {prim_inet, accept0, 3}} end),
+    {Acceptor, Port}.
+
+dozer() ->
+    timer:sleep(60000),
+    dozer().
 
 listener() ->
     receive again -> listener() end.

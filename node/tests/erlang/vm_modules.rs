@@ -81,6 +81,11 @@ fn a_connection_that_arrives_during_a_load_waits_although_the_app_was_idle() {
 }
 
 #[test]
+fn an_idle_app_reaches_a_safe_point_within_a_short_limit() {
+    run_with_modules("safe_points", "short_limit", "the check has passed");
+}
+
+#[test]
 fn a_safe_point_loses_no_timeout() {
     run_with_modules("safe_points", "timeouts", "the check has passed");
 }

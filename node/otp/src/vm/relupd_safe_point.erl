@@ -21,6 +21,8 @@
 -define(FIRST_REST_MS, 500).
 -define(LONGEST_REST_MS, 8000).
 -define(POLL_MS, 2).
+%% A connection that was just accepted may need this long to begin its work, if the host is short of CPU.
+-define(GRACE_MS, 40).
 
 -record(point, {rules :: relupd_work:rules(),
                 looks :: relupd_work:looks(),
@@ -28,6 +30,7 @@
                 slow :: [pid()],
                 pause :: pid(),
                 hold :: pid() | none,
+                grace :: non_neg_integer(),
                 began :: integer()}).
 -opaque point() :: #point{}.
 
@@ -91,7 +94,10 @@ with_hold(#{can_hold := CanHold, max_suspend := MaxSuspend, uninterruptible := U
         Looks = relupd_work:refresh(others([Pause]), Earlier, Rules),
         Sources = relupd_sources:new(Looks, Uninterruptible),
         Slow = maps:keys(relupd_work:working(Looks)),
-        settle(#point{rules = Rules, looks = Looks, sources = Sources, slow = Slow, pause = Pause, hold = Hold, began = Began}, Load)
+        %% The grace period counts toward the limit, and must leave time for the load.
+        Grace = min(?GRACE_MS, MaxSuspend div 4),
+        Point = #point{rules = Rules, looks = Looks, sources = Sources, slow = Slow, pause = Pause, hold = Hold, grace = Grace, began = Began},
+        settle(Point, Load)
     after
         _ = relupd_pause:stop(Pause),
         relupd_hold:release(Hold),
@@ -105,12 +111,12 @@ settle(Point, Load) ->
         Outcome -> Outcome
     end.
 
-is_ready(#point{looks = Looks, sources = Sources} = Point) ->
-    blockers(Point) =:= [] andalso (relupd_pause:can_freeze() orelse relupd_sources:is_closed(Looks, Sources)).
+is_ready(#point{sources = Sources} = Point) ->
+    blockers(Point) =:= [] andalso (relupd_pause:can_freeze() orelse relupd_sources:is_closed(Sources)).
 
-wait(#point{looks = Looks, sources = Before, pause = Pause} = Point, Load) ->
+wait(#point{looks = Looks, sources = Before, pause = Pause, grace = Grace} = Point, Load) ->
     Sources = case blockers(Point) of
-        [] -> relupd_sources:update(Looks, relupd_sources:close(Before));
+        [] -> relupd_sources:update(Looks, relupd_sources:close(Grace, Before));
         _ -> relupd_sources:update(Looks, Before)
     end,
     case elapsed(Point) < ?ATTEMPT_MS andalso relupd_pause:set(Pause, relupd_sources:paused(Sources)) of

@@ -1,12 +1,10 @@
 %% Decides which processes to suspend, so that no new work begins while the work that is under way can still finish.
 -module(relupd_sources).
--export([new/2, update/2, close/1, is_closed/2, paused/1]).
+-export([new/2, update/2, close/2, is_closed/1, paused/1]).
 -export_type([sources/0]).
 
 %% Only this many calls in a row are followed to find what a process is waiting for.
 -define(MAX_CALLS, 8).
-%% A connection that was just accepted may need this long to begin its work, if the host is short of CPU.
--define(ACCEPTED_MS, 40).
 
 -record(sources, {%% The processes that have been seen at work.
                   seen :: #{pid() => term()},
@@ -17,9 +15,8 @@
                   %% Servers that were suspended already have to stay so.
                   foreign :: #{pid() => term()},
                   uninterruptible :: [module()],
-                  closing_since = none :: integer() | none,
-                  %% When each acceptor or loop was first to be suspended.
-                  closed_at = #{} :: #{pid() => integer()},
+                  %% When the grace period of `close/2` ends.
+                  closed_at = none :: integer() | none,
                   paused = #{} :: #{pid() => relupd_pause:method()}}).
 -opaque sources() :: #sources{}.
 
@@ -39,25 +36,17 @@ update(Looks, #sources{seen = Seen, foreign = Foreign} = Before) ->
     Parents = [Parent || Pid <- Newcomers, not is_server(map_get(Pid, Looks)), {parent, Parent} <- [erlang:process_info(Pid, parent)]],
     Sources = maps:fold(fun add/3, Before#sources{seen = maps:merge(Seen, Working)}, maps:with(Newcomers ++ Parents, Looks)),
     Wanted = maps:filtermap(fun(Pid, Look) -> method(Pid, Look, Sources) end, Looks),
-    Paused = maps:without(needed(Working, Looks) ++ maps:keys(Foreign), Wanted),
-    ClosedNow = maps:from_keys([Pid || {Pid, process} <- maps:to_list(Paused)], relupd_sys:now_ms()),
-    Sources#sources{paused = Paused, closed_at = maps:merge(ClosedNow, Before#sources.closed_at)}.
+    Sources#sources{paused = maps:without(needed(Working, Looks) ++ maps:keys(Foreign), Wanted)}.
 
 %% Later updates suspend the acceptors even if no work has been seen to begin, because their backlogs may hold requests.
--spec close(sources()) -> sources().
-close(#sources{closing_since = none} = Sources) -> Sources#sources{closing_since = relupd_sys:now_ms()};
-close(Sources) -> Sources.
+%% The connections that they have just accepted get a grace period to begin their work. Only the first call counts.
+-spec close(GraceMs :: non_neg_integer(), sources()) -> sources().
+close(Grace, #sources{closed_at = none} = Sources) -> Sources#sources{closed_at = relupd_sys:now_ms() + Grace};
+close(_Grace, Sources) -> Sources.
 
-%% Whether no new connection can begin work any more. One look is not enough, because it may not recognize an acceptor
-%% that is handing over a connection.
--spec is_closed(relupd_work:looks(), sources()) -> boolean().
-is_closed(_Looks, #sources{closing_since = none}) ->
-    false;
-is_closed(Looks, #sources{closing_since = Since, closed_at = ClosedAt}) ->
-    Now = relupd_sys:now_ms(),
-    Acceptors = [Pid || {Pid, #{state := State, waits_for := event}} <- maps:to_list(Looks), State =:= accepting orelse State =:= looping],
-    Latest = lists:max([Since | [maps:get(Pid, ClosedAt, Now) || Pid <- Acceptors]]),
-    Now - Latest >= ?ACCEPTED_MS.
+-spec is_closed(sources()) -> boolean().
+is_closed(#sources{closed_at = ClosedAt}) ->
+    ClosedAt =/= none andalso relupd_sys:now_ms() >= ClosedAt.
 
 is_server(#{origin := Origin}) ->
     relupd_sys:is_server(Origin).
@@ -80,7 +69,7 @@ method(Pid, #{state := idle, origin := Origin}, #sources{seen = Seen, origins = 
 method(_Pid, #{state := looping}, _Sources) ->
     {true, process};
 %% New connections then wait in the kernel's backlog.
-method(_Pid, #{state := accepting}, #sources{origins = Origins, closing_since = Since}) when map_size(Origins) > 0; Since =/= none ->
+method(_Pid, #{state := accepting}, #sources{origins = Origins, closed_at = ClosedAt}) when map_size(Origins) > 0; ClosedAt =/= none ->
     {true, process};
 method(_Pid, _Look, _Sources) ->
     false.
