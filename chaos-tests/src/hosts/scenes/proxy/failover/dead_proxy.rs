@@ -66,7 +66,7 @@ async fn expect_not_in_service(site: &DeployedSite<'_>) -> anyhow::Result<()> {
     browser.inspect("dead-proxy").await?;
 
     take_port(site, 2).await?;
-    site.wait_for_note("app shop on n3").await?;
+    site.wait_for_note(&format!("app shop on n2, n3: the proxy cannot listen, because {CAUSE}")).await?;
     wait::until("the tab's title shows the outage", PATIENCE, async || {
         Ok(browser.client.title().await?.contains("shop is down").then_some(()))
     })
