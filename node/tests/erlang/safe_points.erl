@@ -67,6 +67,15 @@ check(short_limit) ->
     acceptor(),
     spawn_link(fun Start() -> spawn_link(fun dozer/0), timer:sleep(20), Start() end),
     {ok, _} = reach(#{patience => 60000, max_suspend => 35}, fun() -> ok end);
+%% The time of the only attempt runs out while no work is under way, as on a starved host.
+check(starved) ->
+    Load = fun(Point) ->
+        case put(has_stalled, true) of
+            undefined -> timer:sleep(2000), {missed, Point};
+            true -> relupd_safe_point:enter(Point, fun() -> ok end)
+        end
+    end,
+    {ok, _} = relupd_safe_point:reach(work_with(#{}), [], Load);
 %% OTP 29 loses the timeout of a process that is suspended just as it is due.
 check(timeouts) ->
     Sleepers = [spawn_link(fun() -> sleeper(1 + Number rem 7) end) || Number <- lists:seq(1, 100)],

@@ -86,6 +86,11 @@ fn an_idle_app_reaches_a_safe_point_within_a_short_limit() {
 }
 
 #[test]
+fn a_slow_attempt_continues_while_no_work_is_under_way() {
+    run_with_modules("safe_points", "starved", "the check has passed");
+}
+
+#[test]
 fn a_safe_point_loses_no_timeout() {
     run_with_modules("safe_points", "timeouts", "the check has passed");
 }

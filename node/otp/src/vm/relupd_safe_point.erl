@@ -115,11 +115,14 @@ is_ready(#point{sources = Sources} = Point) ->
     blockers(Point) =:= [] andalso (relupd_pause:can_freeze() orelse relupd_sources:is_closed(Sources)).
 
 wait(#point{looks = Looks, sources = Before, pause = Pause, grace = Grace} = Point, Load) ->
-    Sources = case blockers(Point) of
-        [] -> relupd_sources:update(Looks, relupd_sources:close(Grace, Before));
-        _ -> relupd_sources:update(Looks, Before)
+    IsClear = blockers(Point) =:= [],
+    Sources = case IsClear of
+        true -> relupd_sources:update(Looks, relupd_sources:close(Grace, Before));
+        false -> relupd_sources:update(Looks, Before)
     end,
-    case elapsed(Point) < ?ATTEMPT_MS andalso relupd_pause:set(Pause, relupd_sources:paused(Sources)) of
+    %% On a starved host, one look may use up the whole attempt. The pause still limits how long anything is suspended.
+    HasTime = IsClear orelse elapsed(Point) < ?ATTEMPT_MS,
+    case HasTime andalso relupd_pause:set(Pause, relupd_sources:paused(Sources)) of
         ok ->
             timer:sleep(?POLL_MS),
             settle(refresh(others([Pause]), Point#point{sources = Sources}), Load);
