@@ -31,6 +31,8 @@
                 pause :: pid(),
                 hold :: pid() | none,
                 grace :: non_neg_integer(),
+                %% When the first sources were suspended.
+                paused_at = none :: integer() | none,
                 began :: integer()}).
 -opaque point() :: #point{}.
 
@@ -111,21 +113,21 @@ settle(Point, Load) ->
         Outcome -> Outcome
     end.
 
-is_ready(#point{sources = Sources} = Point) ->
-    blockers(Point) =:= [] andalso (relupd_pause:can_freeze() orelse relupd_sources:is_closed(Sources)).
+is_ready(Point) ->
+    blockers(Point) =:= [] andalso (relupd_pause:can_freeze() orelse has_grace_ended(Point)).
 
-wait(#point{looks = Looks, sources = Before, pause = Pause, grace = Grace} = Point, Load) ->
-    IsClear = blockers(Point) =:= [],
-    Sources = case IsClear of
-        true -> relupd_sources:update(Looks, relupd_sources:close(Grace, Before));
-        false -> relupd_sources:update(Looks, Before)
-    end,
+has_grace_ended(#point{paused_at = PausedAt, grace = Grace}) ->
+    PausedAt =/= none andalso relupd_sys:now_ms() - PausedAt >= Grace.
+
+wait(#point{looks = Looks, sources = Before, pause = Pause, paused_at = Earlier} = Point, Load) ->
+    Sources = relupd_sources:update(Looks, Before),
     %% On a starved host, one look may use up the whole attempt. The pause still limits how long anything is suspended.
-    HasTime = IsClear orelse elapsed(Point) < ?ATTEMPT_MS,
+    HasTime = Earlier =:= none orelse blockers(Point) =:= [] orelse elapsed(Point) < ?ATTEMPT_MS,
     case HasTime andalso relupd_pause:set(Pause, relupd_sources:paused(Sources)) of
         ok ->
+            PausedAt = case Earlier of none -> relupd_sys:now_ms(); _ -> Earlier end,
             timer:sleep(?POLL_MS),
-            settle(refresh(others([Pause]), Point#point{sources = Sources}), Load);
+            settle(refresh(others([Pause]), Point#point{sources = Sources, paused_at = PausedAt}), Load);
         _Expired ->
             {busy, blockers(Point), Point#point.slow}
     end.

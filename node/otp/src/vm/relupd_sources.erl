@@ -1,6 +1,6 @@
 %% Decides which processes to suspend, so that no new work begins while the work that is under way can still finish.
 -module(relupd_sources).
--export([new/2, update/2, close/2, is_closed/1, paused/1]).
+-export([new/2, update/2, paused/1]).
 -export_type([sources/0]).
 
 %% Only this many calls in a row are followed to find what a process is waiting for.
@@ -15,8 +15,6 @@
                   %% Servers that were suspended already have to stay so.
                   foreign :: #{pid() => term()},
                   uninterruptible :: [module()],
-                  %% When the grace period of `close/2` ends.
-                  closed_at = none :: integer() | none,
                   paused = #{} :: #{pid() => relupd_pause:method()}}).
 -opaque sources() :: #sources{}.
 
@@ -37,16 +35,6 @@ update(Looks, #sources{seen = Seen, foreign = Foreign} = Before) ->
     Sources = maps:fold(fun add/3, Before#sources{seen = maps:merge(Seen, Working)}, maps:with(Newcomers ++ Parents, Looks)),
     Wanted = maps:filtermap(fun(Pid, Look) -> method(Pid, Look, Sources) end, Looks),
     Sources#sources{paused = maps:without(needed(Working, Looks) ++ maps:keys(Foreign), Wanted)}.
-
-%% Later updates suspend the acceptors even if no work has been seen to begin, because their backlogs may hold requests.
-%% The connections that they have just accepted get a grace period to begin their work. Only the first call counts.
--spec close(GraceMs :: non_neg_integer(), sources()) -> sources().
-close(Grace, #sources{closed_at = none} = Sources) -> Sources#sources{closed_at = relupd_sys:now_ms() + Grace};
-close(_Grace, Sources) -> Sources.
-
--spec is_closed(sources()) -> boolean().
-is_closed(#sources{closed_at = ClosedAt}) ->
-    ClosedAt =/= none andalso relupd_sys:now_ms() >= ClosedAt.
 
 is_server(#{origin := Origin}) ->
     relupd_sys:is_server(Origin).
@@ -69,8 +57,11 @@ method(Pid, #{state := idle, origin := Origin}, #sources{seen = Seen, origins = 
 method(_Pid, #{state := looping}, _Sources) ->
     {true, process};
 %% New connections then wait in the kernel's backlog.
-method(_Pid, #{state := accepting}, #sources{origins = Origins, closed_at = ClosedAt}) when map_size(Origins) > 0; ClosedAt =/= none ->
+method(_Pid, #{state := accepting}, #sources{origins = Origins}) when map_size(Origins) > 0 ->
     {true, process};
+%% Even if no work has been seen to begin, the backlog may hold requests, and nothing else would stop them during the load.
+method(_Pid, #{state := accepting}, _Sources) ->
+    not relupd_pause:can_freeze() andalso {true, process};
 method(_Pid, _Look, _Sources) ->
     false.
 
