@@ -54,14 +54,42 @@ check(slipped) ->
 %% No work is under way, so nothing shows that this acceptor is a source of work.
 check(backlog) ->
     {Acceptor, Port} = acceptor(),
-    Load = fun() ->
-        {ok, _} = gen_tcp:connect({127, 0, 0, 1}, Port, []),
-        until(fun() -> lists:member(Acceptor, suspended()) orelse ets:member(?MODULE, Acceptor) end),
-        [] = ets:tab2list(?MODULE),
-        ok
-    end,
-    {ok, _} = reach(#{patience => 60000}, Load),
+    {ok, _} = reach(#{patience => 60000}, fun() -> connect_without_work(Acceptor, Port) end),
     until(fun() -> ets:member(?MODULE, Acceptor) end);
+%% A downgrade converts state before the load, which may take longer than an attempt.
+check(slow_conversion) ->
+    {Acceptor, Port} = acceptor(),
+    Load = fun(Point) ->
+        timer:sleep(2000),
+        relupd_safe_point:enter(Point, fun() -> connect_without_work(Acceptor, Port) end)
+    end,
+    {ok, _} = relupd_safe_point:reach(work_with(#{patience => 20000}), [], Load),
+    until(fun() -> ets:member(?MODULE, Acceptor) end);
+%% From OTP 27 on, an idle app has only its acceptors suspended, so even the shortest limit is enough.
+check(idle) ->
+    acceptor(),
+    [spawn_link(fun listener/0) || _ <- lists:seq(1, 5000)],
+    {ok, #{longest_suspend := 0}} = reach(#{patience => 20000, max_suspend => 1}, fun() -> ok end);
+%% From OTP 27 on, an acceptor with a new connection stays suspended, although a request that is linked to it waits for a message.
+check(linked_acceptor) ->
+    {Acceptor, Port} = acceptor(),
+    Request = fun() ->
+        link(Acceptor),
+        work(fun() -> receive done -> ok end end)
+    end,
+    Load = fun(Point) ->
+        case put(has_request, true) of
+            undefined ->
+                Pid = spawn(Request),
+                until(fun() -> ets:member(?MODULE, Pid) end),
+                {ok, _} = gen_tcp:connect({127, 0, 0, 1}, Port, []),
+                erlang:send_after(100, Pid, done);
+            true ->
+                ok
+        end,
+        relupd_safe_point:enter(Point, fun() -> connect_without_work(Acceptor, Port) end)
+    end,
+    {ok, _} = relupd_safe_point:reach(work_with(#{}), [], Load);
 %% The limit is shorter than the usual grace period for new connections, and new loops keep starting.
 check(short_limit) ->
     acceptor(),
@@ -137,6 +165,12 @@ acceptor() ->
     Acceptor = spawn_link(fun() -> {ok, _} = gen_tcp:accept(Listener), work(fun() -> timer:sleep(infinity) end) end),
     until(fun() -> erlang:process_info(Acceptor, current_function) =:= {current_function, {prim_inet, accept0, 3}} end),
     {Acceptor, Port}.
+
+connect_without_work(Acceptor, Port) ->
+    {ok, _} = gen_tcp:connect({127, 0, 0, 1}, Port, []),
+    until(fun() -> lists:member(Acceptor, suspended()) orelse ets:member(?MODULE, Acceptor) end),
+    [] = ets:tab2list(?MODULE),
+    ok.
 
 dozer() ->
     timer:sleep(60000),

@@ -81,6 +81,11 @@ fn a_connection_that_arrives_during_a_load_waits_although_the_app_was_idle() {
 }
 
 #[test]
+fn a_conversion_before_the_load_may_take_longer_than_an_attempt() {
+    run_with_modules("safe_points", "slow_conversion", "the check has passed");
+}
+
+#[test]
 fn an_idle_app_reaches_a_safe_point_within_a_short_limit() {
     run_with_modules("safe_points", "short_limit", "the check has passed");
 }

@@ -71,7 +71,17 @@ fn check_safe_points(job: &Job<'_>) -> anyhow::Result<()> {
     fs::create_dir_all(job.run.root.join(out))?;
     job.run(&format!("{NEWEST_OTP}/bin/erlc -o {out} node/tests/erlang/safe_points.erl"))?;
     let erl = format!("{NEWEST_OTP}/bin/erl -noshell -env ERL_CRASH_DUMP_SECONDS 0");
-    for check in ["backlog", "short_limit", "slipped", "starved", "timeouts"] {
+    let checks = [
+        "backlog",
+        "idle",
+        "linked_acceptor",
+        "short_limit",
+        "slipped",
+        "slow_conversion",
+        "starved",
+        "timeouts",
+    ];
+    for check in checks {
         job.run(&format!("timeout 300 {erl} -pa {out} node/otp/src/vm -run safe_points main {check}"))?;
     }
     Ok(())

@@ -9,7 +9,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Compiled from the `.erl` files in the same directory.
-const MODULES: [(&str, &[u8]); 37] = [
+const MODULES: [(&str, &[u8]); 38] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
@@ -34,6 +34,7 @@ const MODULES: [(&str, &[u8]); 37] = [
     ("relupd_waits", include_bytes!("../vm/relupd_waits.beam")),
     ("relupd_work", include_bytes!("../vm/relupd_work.beam")),
     ("relupd_sources", include_bytes!("../vm/relupd_sources.beam")),
+    ("relupd_acceptors", include_bytes!("../vm/relupd_acceptors.beam")),
     ("relupd_safe_point", include_bytes!("../vm/relupd_safe_point.beam")),
     ("relupd_connections", include_bytes!("../vm/relupd_connections.beam")),
     ("relupd_renewal", include_bytes!("../vm/relupd_renewal.beam")),

@@ -30,9 +30,10 @@
                 slow :: [pid()],
                 pause :: pid(),
                 hold :: pid() | none,
+                acceptors :: relupd_acceptors:acceptors(),
                 grace :: non_neg_integer(),
-                %% When the first sources were suspended.
-                paused_at = none :: integer() | none,
+                %% The latest time at which an acceptor may have passed on a connection.
+                accepted_at :: integer(),
                 began :: integer()}).
 -opaque point() :: #point{}.
 
@@ -91,19 +92,29 @@ with_hold(#{can_hold := CanHold, max_suspend := MaxSuspend, uninterruptible := U
     Hold = case CanHold of true -> relupd_hold:request(); false -> none end,
     Began = relupd_sys:now_ms(),
     Pause = relupd_pause:start(min(MaxSuspend, ?ATTEMPT_MS)),
+    Acceptors = relupd_acceptors:start(?ATTEMPT_MS),
     Priority = process_flag(priority, high),
     try
+        _ = relupd_acceptors:suspend(Acceptors, Earlier),
+        AcceptedAt = relupd_sys:now_ms(),
         Looks = relupd_work:refresh(others([Pause]), Earlier, Rules),
         Sources = relupd_sources:new(Looks, Uninterruptible),
         Slow = maps:keys(relupd_work:working(Looks)),
-        %% The grace period counts toward the limit, and must leave time for the load.
-        Grace = min(?GRACE_MS, MaxSuspend div 4),
-        Point = #point{rules = Rules, looks = Looks, sources = Sources, slow = Slow, pause = Pause, hold = Hold, grace = Grace, began = Began},
+        Point = #point{rules = Rules, looks = Looks, sources = Sources, slow = Slow, pause = Pause, hold = Hold,
+                       acceptors = Acceptors, grace = grace(MaxSuspend), accepted_at = AcceptedAt, began = Began},
         settle(Point, Load)
     after
         _ = relupd_pause:stop(Pause),
+        relupd_acceptors:resume(Acceptors),
         relupd_hold:release(Hold),
         process_flag(priority, Priority)
+    end.
+
+%% Servers may be suspended during the grace period, so it must leave time for the load.
+grace(MaxSuspend) ->
+    case relupd_pause:can_freeze() of
+        true -> 0;
+        false -> min(?GRACE_MS, MaxSuspend div 4)
     end.
 
 settle(Point, Load) ->
@@ -113,23 +124,32 @@ settle(Point, Load) ->
         Outcome -> Outcome
     end.
 
-is_ready(Point) ->
-    blockers(Point) =:= [] andalso (relupd_pause:can_freeze() orelse has_grace_ended(Point)).
+%% On a starved host, the attempt may end before the grace period does. Then enter/2 starts another grace period.
+is_ready(#point{accepted_at = AcceptedAt, grace = Grace} = Point) ->
+    HasGraceEnded = relupd_sys:now_ms() - AcceptedAt >= Grace,
+    blockers(Point) =:= [] andalso (HasGraceEnded orelse elapsed(Point) >= ?ATTEMPT_MS).
 
-has_grace_ended(#point{paused_at = PausedAt, grace = Grace}) ->
-    PausedAt =/= none andalso relupd_sys:now_ms() - PausedAt >= Grace.
-
-wait(#point{looks = Looks, sources = Before, pause = Pause, paused_at = Earlier} = Point, Load) ->
-    Sources = relupd_sources:update(Looks, Before),
-    %% On a starved host, one look may use up the whole attempt. The pause still limits how long anything is suspended.
-    HasTime = Earlier =:= none orelse blockers(Point) =:= [] orelse elapsed(Point) < ?ATTEMPT_MS,
+wait(#point{looks = Looks, sources = Before, pause = Pause} = Point, Load) ->
+    IsIdle = blockers(Point) =:= [],
+    %% Suspending a source starts the clock of `max_suspend`, which an idle app has no reason to do.
+    Sources = case IsIdle of
+        true -> Before;
+        false -> relupd_sources:update(Looks, Before)
+    end,
+    HasTime = IsIdle orelse elapsed(Point) < ?ATTEMPT_MS,
     case HasTime andalso relupd_pause:set(Pause, relupd_sources:paused(Sources)) of
         ok ->
-            PausedAt = case Earlier of none -> relupd_sys:now_ms(); _ -> Earlier end,
+            Paused = suspend_acceptors(Point#point{sources = Sources}),
             timer:sleep(?POLL_MS),
-            settle(refresh(others([Pause]), Point#point{sources = Sources, paused_at = PausedAt}), Load);
+            settle(refresh(others([Pause]), Paused), Load);
         _Expired ->
             {busy, blockers(Point), Point#point.slow}
+    end.
+
+suspend_acceptors(#point{acceptors = Acceptors, looks = Looks} = Point) ->
+    case relupd_acceptors:suspend(Acceptors, Looks) of
+        true -> Point#point{accepted_at = relupd_sys:now_ms()};
+        false -> Point
     end.
 
 blockers(#point{looks = Looks} = Point) ->
@@ -157,7 +177,17 @@ take_over(#point{pause = Pause}, Servers) ->
 -spec enter(point() | none, fun(() -> ok | {error, Reason})) -> {ok, map()} | {error, Reason} | {missed, point()}.
 enter(none, Load) ->
     with_report(Load(), #{});
-enter(#point{pause = Pause, hold = Hold} = Point, Load) ->
+enter(#point{looks = Looks, grace = Grace} = Point, Load) ->
+    %% The attempt's suspension of the acceptors may end during the load, or may have ended during a slow conversion.
+    Acceptors = relupd_acceptors:start(?LOAD_MS),
+    try
+        _ = relupd_acceptors:suspend(Acceptors, Looks) andalso timer:sleep(Grace),
+        check_and_load(Point, Load)
+    after
+        relupd_acceptors:resume(Acceptors)
+    end.
+
+check_and_load(#point{pause = Pause, hold = Hold, acceptors = Acceptors} = Point, Load) ->
     Pids = others([Pause]),
     %% The fewer processes have run since their last look, the shorter the app stands still.
     Checked = freeze(Pids, [], refresh(Pids, Point)),
@@ -165,6 +195,7 @@ enter(#point{pause = Pause, hold = Hold} = Point, Load) ->
         true ->
             Result = Load(),
             Slipped = slipped(Checked),
+            relupd_acceptors:resume(Acceptors),
             relupd_hold:release(Hold),
             case with_report(Result, relupd_pause:stop(Pause)) of
                 {ok, Report} when Slipped =/= [] -> {ok, Report#{slipped => relupd_work:describe(Slipped)}};

@@ -59,9 +59,6 @@ method(_Pid, #{state := looping}, _Sources) ->
 %% New connections then wait in the kernel's backlog.
 method(_Pid, #{state := accepting}, #sources{origins = Origins}) when map_size(Origins) > 0 ->
     {true, process};
-%% Even if no work has been seen to begin, the backlog may hold requests, and nothing else would stop them during the load.
-method(_Pid, #{state := accepting}, _Sources) ->
-    not relupd_pause:can_freeze() andalso {true, process};
 method(_Pid, _Look, _Sources) ->
     false.
 
