@@ -56,6 +56,11 @@ check(backlog) ->
     {Acceptor, Port} = acceptor(),
     {ok, _} = reach(#{patience => 60000}, fun() -> connect_without_work(Acceptor, Port) end),
     until(fun() -> ets:member(?MODULE, Acceptor) end);
+%% This acceptor can reach the changed code, so it counts as a loop.
+check(accepting_loop) ->
+    {Acceptor, Port} = acceptor(fun accept_loop/1),
+    {ok, _} = reach(#{patience => 60000}, fun() -> connect_without_work(Acceptor, Port) end),
+    until(fun() -> ets:member(?MODULE, Acceptor) end);
 %% A downgrade converts state before the load, which may take longer than an attempt.
 check(slow_conversion) ->
     {Acceptor, Port} = acceptor(),
@@ -148,8 +153,8 @@ reach(Options, Load) ->
     relupd_safe_point:reach(work_with(Options), [], fun(Point) -> relupd_safe_point:enter(Point, Load) end).
 
 work_with(Options) ->
-    Work = #{functions => #{?MODULE => [work, spawner, listener, dozer]},
-             loops => [{?MODULE, spawner, 1}, {?MODULE, listener, 0}, {?MODULE, dozer, 0}],
+    Work = #{functions => #{?MODULE => [work, spawner, listener, dozer, accept_loop]},
+             loops => [{?MODULE, spawner, 1}, {?MODULE, listener, 0}, {?MODULE, dozer, 0}, {?MODULE, accept_loop, 1}],
              dispatchers => #{}, receivers => [], uninterruptible => [], funs => [],
              patience => 0, max_suspend => 60000, can_hold => false},
     maps:merge(Work, Options).
@@ -160,11 +165,19 @@ sleeper(Milliseconds) ->
     sleeper(Milliseconds).
 
 acceptor() ->
+    acceptor(fun(Listener) -> {ok, _} = gen_tcp:accept(Listener), work(fun() -> timer:sleep(infinity) end) end).
+
+acceptor(Accept) ->
     {ok, Listener} = gen_tcp:listen(0, [{ip, loopback}]),
     {ok, Port} = inet:port(Listener),
-    Acceptor = spawn_link(fun() -> {ok, _} = gen_tcp:accept(Listener), work(fun() -> timer:sleep(infinity) end) end),
+    Acceptor = spawn_link(fun() -> Accept(Listener) end),
     until(fun() -> erlang:process_info(Acceptor, current_function) =:= {current_function, {prim_inet, accept0, 3}} end),
     {Acceptor, Port}.
+
+accept_loop(Listener) ->
+    {ok, _} = gen_tcp:accept(Listener),
+    work(fun() -> timer:sleep(infinity) end),
+    accept_loop(Listener).
 
 connect_without_work(Acceptor, Port) ->
     {ok, _} = gen_tcp:connect({127, 0, 0, 1}, Port, []),

@@ -72,6 +72,7 @@ fn check_safe_points(job: &Job<'_>) -> anyhow::Result<()> {
     job.run(&format!("{NEWEST_OTP}/bin/erlc -o {out} node/tests/erlang/safe_points.erl"))?;
     let erl = format!("{NEWEST_OTP}/bin/erl -noshell -env ERL_CRASH_DUMP_SECONDS 0");
     let checks = [
+        "accepting_loop",
         "backlog",
         "idle",
         "linked_acceptor",

@@ -20,10 +20,15 @@ start(Limit) ->
 suspend(none, _Looks) ->
     false;
 suspend(Pause, Looks) ->
-    Pids = [Pid || {Pid, #{state := accepting}} <- maps:to_list(Looks)],
+    Pids = [Pid || {Pid, #{state := State}} <- maps:to_list(Looks), is_acceptor(Pid, State)],
     CouldAccept = lists:any(fun can_run/1, Pids),
     _ = relupd_pause:set(Pause, maps:from_keys(Pids, process)),
     CouldAccept.
+
+%% An acceptor counts as a loop if it can reach the changed code itself.
+is_acceptor(_Pid, accepting) -> true;
+is_acceptor(Pid, looping) -> relupd_pause:is_accepting(Pid);
+is_acceptor(_Pid, _State) -> false.
 
 can_run(Pid) ->
     erlang:process_info(Pid, status) =/= {status, suspended}.

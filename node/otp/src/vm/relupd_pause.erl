@@ -1,6 +1,6 @@
 %% Keeps processes suspended for its owner, and resumes them when the owner exits or a time limit passes.
 -module(relupd_pause).
--export([start/1, can_freeze/0, set/2, freeze/2, thaw/1, forget/2, extend/2, stop/1, on_exit/1, cancel/1]).
+-export([start/1, can_freeze/0, is_accepting/1, set/2, freeze/2, thaw/1, forget/2, extend/2, stop/1, on_exit/1, cancel/1]).
 -export_type([method/0, report/0]).
 
 %% A server suspends itself when it gets to a system message. Any other process is suspended where it is.
@@ -124,6 +124,7 @@ suspend_process(Pid) ->
     try erlang:suspend_process(Pid, [asynchronous]) catch error:_Gone -> false end.
 
 %% It then waits without a timeout of its own.
+-spec is_accepting(pid()) -> boolean().
 is_accepting(Pid) ->
     case erlang:process_info(Pid, current_function) of
         {_, {prim_inet, accept0, _}} -> true;

@@ -62,7 +62,7 @@ retry(Attempt, Slow, Rest, Until) ->
             timer:sleep(Rest),
             retry(Attempt, StillSlow, min(2 * Rest, ?LONGEST_REST_MS), Until);
         {busy, [], _} ->
-            {restart, "there was no safe point to load the code: the app's processes could not be checked in time"};
+            {restart, "there was no safe point to load the code: the app's work did not finish, or could not be checked, in time"};
         {busy, Looks, _} ->
             {restart, ["there was no safe point to load the code: ", relupd_work:describe(Looks)]};
         Outcome ->
