@@ -14,7 +14,8 @@ out=target/fuzzing
 seconds=$1
 shift
 for target in "$@"; do
-    printf '%s\n' "${all[@]}" | grep -qxF -- "$target" || {
+    # With -q, grep could exit before printf has finished, which would fail the pipeline.
+    printf '%s\n' "${all[@]}" | grep -xF -- "$target" >/dev/null || {
         echo "there is no target named $target; choose from: ${all[*]}" >&2
         exit 2
     }
