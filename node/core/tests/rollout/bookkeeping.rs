@@ -2,9 +2,10 @@
 
 use super::world::{World, app, node, spec};
 use jiff::Timestamp;
+use relupd_core::ids::Digest;
 use relupd_core::state::command::Command;
 use relupd_core::state::incident::{Incident, VmSession};
-use relupd_core::state::node::{Certificate, OperatorRecord, Role};
+use relupd_core::state::node::{Certificate, KeyLimits, OperatorRecord, Role};
 use std::time::Duration;
 
 #[test]
@@ -48,4 +49,25 @@ fn consoles_and_crashes_become_events() {
         world.apply(command.clone()).unwrap();
         assert_eq!(world.state.events.len(), events + 1, "{command:?}");
     }
+}
+
+#[test]
+fn a_new_key_revokes_the_old_certificate_and_keeps_the_limits() {
+    let mut world = World::settled(1, spec());
+    let certificate = |serial: &str| Certificate { serial: serial.to_owned(), not_after: Timestamp::MAX };
+    let operator = OperatorRecord {
+        name: "ci".to_owned(),
+        role: Role::Operator,
+        certificate: certificate("01"),
+        added_at: Timestamp::UNIX_EPOCH,
+        console: false,
+        limits: KeyLimits { apps: [app()].into(), until: Some(Timestamp::MAX) },
+        key: Some(Digest::of(b"old")),
+    };
+    world.apply(Command::AddOperator { operator: operator.clone() }).unwrap();
+    let (name, key) = (operator.name.clone(), Digest::of(b"new"));
+    world.apply(Command::ReplaceOperatorKey { name, certificate: certificate("02"), key }).unwrap();
+    let renewed = OperatorRecord { certificate: certificate("02"), key: Some(key), ..operator };
+    assert_eq!(world.state.authority.operators["ci"], renewed);
+    assert!(world.state.authority.revoked.contains_key("01"));
 }

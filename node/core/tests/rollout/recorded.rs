@@ -81,3 +81,11 @@ fn in_format_14_the_state_is_that_of_0_5_0() {
     assert_eq!(replayed.logs, 631);
     assert_eq!(replayed.commands.len(), 57, "0.5.0 has 57 commands: {:?}", replayed.commands);
 }
+
+/// Recorded from this crate's tests and from twelve seeds of the simulator. Some of the logs begin in an earlier format.
+#[test]
+fn in_format_15_the_state_is_that_of_0_6_0() {
+    let replayed = replay(include_bytes!("format-15.log.gz"), Format::OF_0_6);
+    assert_eq!(replayed.logs, 665);
+    assert_eq!(replayed.commands.len(), 60, "0.6.0 has 60 commands: {:?}", replayed.commands);
+}

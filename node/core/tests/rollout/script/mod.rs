@@ -202,3 +202,13 @@ fn scenarios_keep_their_digests_in_format_14() {
 fn scenarios_keep_their_digests_after_a_raise_to_format_14() {
     assert_digests("format_1_raised_to_14", Origin::RaisedTo(Format::OF_0_5));
 }
+
+#[test]
+fn scenarios_keep_their_digests_in_format_15() {
+    assert_digests("format_15", Origin::CreatedIn(Format::OF_0_6));
+}
+
+#[test]
+fn scenarios_keep_their_digests_after_a_raise_to_format_15() {
+    assert_digests("format_1_raised_to_15", Origin::RaisedTo(Format::OF_0_6));
+}
