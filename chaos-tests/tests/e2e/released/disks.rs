@@ -146,6 +146,13 @@ impl Disks {
         Ctl::new(&Binaries::of_this_build().unwrap().relupctl, &self.node(1).join("run/relupd.sock"))
     }
 
+    /// Returns relupctl with the daemons' clock, because with an identity it checks certificates.
+    pub(super) fn relupctl(&self) -> tokio::process::Command {
+        let mut command = tokio::process::Command::new(Binaries::of_this_build().unwrap().relupctl);
+        command.envs(self.clock.clone());
+        command
+    }
+
     pub(super) fn kill_all(&mut self) {
         for mut daemon in self.daemons.drain(..) {
             // It may have exited already.

@@ -63,13 +63,17 @@ async fn wait_for_phase(ctl: &Ctl, rollout: &str, phase: &str) -> Value {
     ended.await.unwrap()
 }
 
-/// All hosts are lost, and a new one is restored from the backup.
 async fn restore_backup(disks: &mut Disks) {
+    restore_with(disks, &[&format!("{FOLDER}/three/backup")]).await;
+}
+
+/// Loses all hosts, and restores a new one with these arguments of `cluster restore`.
+async fn restore_with(disks: &mut Disks, arguments: &[&str]) {
     disks.kill_all();
     fs::remove_dir_all(disks.node(1).join("state")).unwrap();
     disks.start(1);
     let ctl = disks.ctl();
-    run_when_ready(&ctl, &["cluster", "restore", &format!("{FOLDER}/three/backup")]).await;
+    run_when_ready(&ctl, &[&["cluster", "restore"], arguments].concat()).await;
     let leads = async || Ok((!ctl.status().await?.cluster.leader.is_empty()).then_some(()));
     wait::until("the node leads", PATIENCE, leads).await.unwrap();
     forget_recorded_relups();
@@ -271,4 +275,44 @@ async fn expect_json_to_reapply(ctl: &Ctl, app: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rollout_that_0_3_0_left_unfinished_ends_and_can_be_repeated() {
     expect_rollback_and_repeat(of_0_3_0("midway"), "r8", "2026-12-29T07:41:24.873864423Z").await;
+}
+
+/// Unpacks a cluster that an earlier version created, and that 0.6.0 has run since.
+fn upgraded_to_0_6_0(archive: &str) -> Disks {
+    let disks = Disks::unpack(archive, "three", "2027-01-08T17:00:00Z");
+    disks.fill_in_shared_files(archive, &[("0.2.0.tar.xz", "0.2.0")]);
+    disks
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_0_6_0_raised_from_format_1_keeps_its_lists_and_can_roll_back() {
+    let mut disks = upgraded_to_0_6_0("0.6.0-raised-from-format-1.tar.xz");
+    let ctl = disks.start_all().await;
+    let questions = [&LISTS[..], &LIVE_VIEWS, &["app show shop --history"]].concat();
+    expect_recorded_answers(&ctl, &questions).await;
+    run_when_ready(&ctl, &["cluster", "raise-format", "--yes"]).await;
+    expect_recorded_answers(&ctl, &questions).await;
+
+    let rollback = ctl.roll_by(&["rollback", "shop"]).await.unwrap().summary;
+    assert_eq!(rollback.phase, "completed", "{}", rollback.reason);
+    for node in 1..=3 {
+        AppSnapshot::wait_for_version(address(node, 18080), "0.2.0", PATIENCE).await.unwrap();
+    }
+    restore_backup(&mut disks).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_that_0_6_0_ran_in_format_11_keeps_its_lists_secrets_and_tls_peers() {
+    let mut disks = upgraded_to_0_6_0("0.6.0-in-format-11.tar.xz");
+    disks.set_clock_of("choir");
+    let ctl = disks.start_all().await;
+    let questions = [&LISTS[..], &LIVE_VIEWS, &LISTS_SINCE_0_2_0].concat();
+    expect_recorded_answers(&ctl, &questions).await;
+    // web-3 is drained.
+    expect_shop(&[1, 2], "0.2.0", "first-password").await;
+    expect_tls_peers(&disks, &[1, 2]).await;
+
+    run_when_ready(&ctl, &["cluster", "raise-format", "--yes"]).await;
+    expect_recorded_answers(&ctl, &[&LISTS[..], &LISTS_SINCE_0_2_0].concat()).await;
+    restore_backup(&mut disks).await;
 }

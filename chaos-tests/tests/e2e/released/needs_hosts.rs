@@ -1,4 +1,4 @@
-//! The disks of 0.4.0 and 0.5.0. Their leader looks up the domain of a pending certificate in DNS, so these tests run in a
+//! The disks of 0.4.0 and later. Their leader looks up the domain of a pending certificate in DNS, so these tests run in a
 //! network namespace.
 
 use super::answers::{correct_recorded_spec, expect_recorded_answers, reword_recorded_events};
@@ -6,7 +6,7 @@ use super::disks::{Disks, FOLDER};
 use super::{
     LISTS, LISTS_SINCE_0_2_0, LISTS_SINCE_0_3_0, LIVE_VIEWS, PATIENCE, address,
     expect_freeze_and_undelivered_events, expect_rollback_and_repeat, expect_shop, expect_tls_peers,
-    restore_backup, run_when_ready, wait_until_healthy,
+    restore_backup, restore_with, run_when_ready, wait_until_healthy,
 };
 use crate::support::assert_says;
 use chaos_tests::ctl::Ctl;
@@ -14,6 +14,7 @@ use chaos_tests::wait;
 use reqwest::Response;
 use reqwest::redirect::Policy;
 use serde_json::Value;
+use std::net::IpAddr;
 use std::process::Command;
 use std::{env, fs, thread};
 use tokio::net::TcpListener;
@@ -52,11 +53,31 @@ fn of_0_5_0(cluster: &str) -> Disks {
     disks
 }
 
+fn of_0_6_0(cluster: &str) -> Disks {
+    let disks = Disks::unpack("0.6.0.tar.xz", cluster, "2027-01-08T16:00:00Z");
+    let earlier = [
+        ("0.2.0.tar.xz", "0.2.0"),
+        ("0.3.0.tar.xz", "0.3.0"),
+        ("0.4.0.tar.xz", "0.4.0"),
+        ("0.5.0.tar.xz", "0.5.0"),
+    ];
+    disks.fill_in_shared_files("0.6.0.tar.xz", &earlier);
+    disks.set_clock_of_proxies();
+    disks.set_clock_of("choir");
+    disks.separate_node_names_of("hello");
+    disks
+}
+
+/// Requests a page with the password of the private site of 0.6.0. The earlier sites ignore it.
 async fn request(node: u8, domain: &str, path: &str) -> anyhow::Result<Response> {
+    request_with("open-sesame-please", node, domain, path).await
+}
+
+async fn request_with(password: &str, node: u8, domain: &str, path: &str) -> anyhow::Result<Response> {
     // The spec trusts this client's address, as that of a load balancer that terminates TLS.
     let client = crate::support::http_client().local_address(address(8, 0).ip());
     let client = client.redirect(Policy::none()).build()?;
-    let request = client.get(format!("http://{}{path}", address(node, 18070)));
+    let request = client.get(format!("http://{}{path}", address(node, 18070))).basic_auth("guest", Some(password));
     Ok(request.header("host", domain).header("x-forwarded-proto", "https").send().await?)
 }
 
@@ -145,7 +166,7 @@ fn a_rollout_that_0_4_0_left_unfinished_ends_and_can_be_repeated() {
     });
 }
 
-async fn expect_certificates_of_0_5_0(ctl: &Ctl) {
+async fn expect_recorded_certificates(ctl: &Ctl) {
     let certificates: Vec<Value> = ctl.json(&["app", "certificate", "list", "hello"]).await.unwrap();
     let before: Vec<Value> = serde_json::from_value(recorded("app-certificate-list-hello")).unwrap();
     assert_eq!(certificates.len(), before.len());
@@ -204,13 +225,13 @@ fn disks_of_0_5_0_keep_their_lists_secrets_and_new_keys_before_and_after_the_rai
         expect_recorded_answers(&ctl, &questions).await;
         expect_shop(&[1, 2], "0.2.0", "second-password").await;
         expect_tls_peers(&disks, &[1, 2]).await;
-        expect_certificates_of_0_5_0(&ctl).await;
+        expect_recorded_certificates(&ctl).await;
         expect_site_as_recorded(&ctl).await;
         expect_keys_of_0_5_0(&ctl, "before").await;
 
         run_when_ready(&ctl, &["cluster", "raise-format", "--yes"]).await;
         expect_recorded_answers(&ctl, &questions).await;
-        expect_certificates_of_0_5_0(&ctl).await;
+        expect_recorded_certificates(&ctl).await;
         expect_site_as_recorded(&ctl).await;
         expect_keys_of_0_5_0(&ctl, "after").await;
         expect_rollbacks(&ctl).await;
@@ -222,5 +243,64 @@ fn disks_of_0_5_0_keep_their_lists_secrets_and_new_keys_before_and_after_the_rai
 fn a_rollout_that_0_5_0_left_unfinished_ends_and_can_be_repeated() {
     in_network_namespace(async || {
         expect_rollback_and_repeat(of_0_5_0("midway"), "r8", "2027-01-04T02:21:33.902804408Z").await;
+    });
+}
+
+async fn expect_keys_of_0_6_0(disks: &Disks) {
+    let ctl = disks.ctl();
+    // These have no effect on this app while it is healthy.
+    let app: Value = ctl.json(&["app", "show", "hello"]).await.unwrap();
+    let keys = [r#"peers = "fail""#, "restart_stuck = true", "min_healthy = 1"];
+    assert_says(app["spec"].as_str().unwrap(), &keys);
+
+    ctl.run(&["app", "maintenance", "off", "hello"]).await.unwrap();
+    expect_page(200, "Welcome").await;
+    assert_eq!(request_with("wrong", 1, "hello.test", "/").await.unwrap().status(), 401);
+    let from_allowed_address = crate::support::http_client().local_address(IpAddr::from([127, 0, 0, 1]));
+    let request = from_allowed_address.build().unwrap().get(format!("http://{}/", address(1, 18070)));
+    assert_eq!(request.header("host", "pending.test").send().await.unwrap().status(), 200);
+    ctl.run(&["app", "maintenance", "on", "hello"]).await.unwrap();
+
+    let as_ci = async |app| {
+        let mut command = disks.relupctl();
+        command.args(["--identity", &format!("{FOLDER}/three/ci"), "app", "show", app]);
+        command.output().await.unwrap()
+    };
+    let (own, other) = (as_ci("hello").await, as_ci("shop").await);
+    assert!(own.status.success(), "{own:?}");
+    assert!(!other.status.success(), "{other:?}");
+}
+
+#[test]
+fn disks_of_0_6_0_keep_their_lists_secrets_and_new_keys_before_and_after_the_raise() {
+    in_network_namespace(async || {
+        let mut disks = of_0_6_0("three");
+        start_service().await;
+        let ctl = disks.start_all().await;
+        let questions = [&LISTS[..], &LIVE_VIEWS, &LISTS_SINCE_0_2_0, &LISTS_SINCE_0_3_0].concat();
+        expect_recorded_answers(&ctl, &questions).await;
+        expect_shop(&[1, 2], "0.2.0", "second-password").await;
+        expect_tls_peers(&disks, &[1, 2]).await;
+        expect_recorded_certificates(&ctl).await;
+        expect_site_as_recorded(&ctl).await;
+        expect_keys_of_0_5_0(&ctl, "before").await;
+        expect_keys_of_0_6_0(&disks).await;
+
+        run_when_ready(&ctl, &["cluster", "raise-format", "--yes"]).await;
+        expect_recorded_answers(&ctl, &questions).await;
+        expect_recorded_certificates(&ctl).await;
+        expect_site_as_recorded(&ctl).await;
+        expect_keys_of_0_6_0(&disks).await;
+        expect_rollbacks(&ctl).await;
+        restore_backup(&mut disks).await;
+        let [backup, key] = ["backup.age", "backup-key"].map(|name| format!("{FOLDER}/three/{name}"));
+        restore_with(&mut disks, &[&backup, "--decrypt-with", &key]).await;
+    });
+}
+
+#[test]
+fn a_rollout_that_0_6_0_left_unfinished_ends_and_can_be_repeated() {
+    in_network_namespace(async || {
+        expect_rollback_and_repeat(of_0_6_0("midway"), "r8", "2027-01-08T15:40:34.815378632Z").await;
     });
 }
