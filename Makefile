@@ -67,7 +67,7 @@ release-check:
 test-all:
 	@$(XTASK) all $(SUITES) $(STEPS)
 
-# Upgrades hosts from each released version to this one, and back. Needs root. To select one: RELEASED=0.5.0
+# Upgrades hosts from each released version to this one, and back. Needs root. To select one: RELEASED=0.6.0
 upgrade:
 	@$(XTASK) all upgrade
 

@@ -5,12 +5,13 @@
 set -eu
 cd "$(dirname "$0")/.."
 case ${1:-} in
-'') echo 0.1.0 0.2.0 0.3.0 0.4.0 0.5.0; exit ;;
+'') echo 0.1.0 0.2.0 0.3.0 0.4.0 0.5.0 0.6.0; exit ;;
 0.1.0) commit=3e72431 ;;
 0.2.0) commit=b74681a ;;
 0.3.0) commit=f0c89cf2 ;;
 0.4.0) commit=4f123960 ;;
 0.5.0) commit=0700c77c ;;
+0.6.0) commit=ee1fc781 ;;
 *) echo "relupd $1 was never released" >&2; exit 2 ;;
 esac
 folder=target/released/$1

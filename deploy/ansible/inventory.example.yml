@@ -6,7 +6,7 @@ all:
 relupd:
   vars:
     ansible_user: root
-    relupd_deb: ../../target/deb/relupd_0.6.0-1_amd64.deb
+    relupd_deb: ../../target/deb/relupd_0.7.0-1_amd64.deb
     relupd_interface: eth1
     relupd_cluster_hosts: ["10.0.0.0/24"]
     relupd_labels: { role: web }

@@ -32,9 +32,12 @@ impl Format {
     /// The format of 0.6.0.
     pub const OF_0_6: Self = Self(15);
 
+    /// The format of 0.7.0.
+    pub const OF_0_7: Self = Self(16);
+
     /// The newest format that this daemon reads; new clusters start with it. All changes share it until it is released.
     /// After that, the first change that an older daemon would misread needs a new format.
-    pub const NEWEST: Self = Self::OF_0_6;
+    pub const NEWEST: Self = Self::OF_0_7;
 
     /// Formats that only development builds wrote. This daemon does not implement them.
     pub(crate) const fn was_never_released(self) -> bool {

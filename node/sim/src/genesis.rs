@@ -59,7 +59,7 @@ impl Shape {
         }
         let later = pick(
             &mut Random::new(seed, "format"),
-            &[Format::OF_0_2, Format::OF_0_3, Format::OF_0_4, Format::OF_0_5, Format::NEWEST],
+            &[Format::OF_0_2, Format::OF_0_3, Format::OF_0_4, Format::OF_0_5, Format::OF_0_6, Format::NEWEST],
         );
         let mut format = if random.chance(500) { Format::FIRST } else { later };
         if is_clustered {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! RECORD_LOGS=/tmp/logs cargo test -p relupd-core --test rollout
-//! cat /tmp/logs/format-15/* | gzip -9n > node/core/tests/rollout/format-15.log.gz
+//! cat /tmp/logs/format-16/* | gzip -9n > node/core/tests/rollout/format-16.log.gz
 //! ```
 //!
 //! A log is a sequence of frames: a letter, the content's length in four bytes (big endian), and the content.

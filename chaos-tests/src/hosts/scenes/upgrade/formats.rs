@@ -36,7 +36,9 @@ pub(super) async fn try_newer_formats(
     ensure!(format < Format::NEWEST, "the cluster already has the newest format");
     ctl.add_admin(&format!("early{}", rand::random::<u32>()), hosts.directory()).await?;
     reapply_shown_spec(hosts, &ctl).await?;
-    try_format_15(hosts, &ctl).await?;
+    if format < Format::OF_0_6 {
+        try_format_15(hosts, &ctl).await?;
+    }
     if format < Format::OF_0_5 {
         try_format_14(hosts, &ctl).await?;
     }
