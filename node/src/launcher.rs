@@ -1,6 +1,7 @@
 //! The subcommands that run as an app's user. This file only dispatches to the `launcher` modules of `relupd-host` and
 //! `relupd-otp`. Units and scripts on hosts call these commands, so they must never change.
 
+use crate::apps::tls_check::members;
 use relupd_core::ids::AppName;
 use relupd_core::{AnyError, causes, message};
 use relupd_host::driver::start::is_marked_stopped;
@@ -12,7 +13,7 @@ use relupd_host::service::foreign;
 use relupd_host::service::job::JobUnit;
 use relupd_host::service::systemd::TEXT_VARIABLE;
 use relupd_otp::launcher::{
-    ask, boot, copy_files, dumps, erlexec, evaluate, identity, inspect, leftovers, render,
+    ask, boot, copy_files, dumps, erlexec, evaluate, identity, inspect, leftovers, render, tls_check,
 };
 use relupd_otp::root::layout::Layout;
 use std::ffi::OsString;
@@ -63,6 +64,9 @@ pub enum Command {
     /// Print the node name that a release would start with
     #[command(hide = true)]
     Identify(identity::IdentifyArgs),
+    /// Test whether TLS distribution works with a release's OTP
+    #[command(hide = true)]
+    CheckTls(tls_check::TlsCheckArgs),
     /// List the sockets and files that an app's VM has open
     #[command(hide = true)]
     Inspect(inspect::InspectArgs),
@@ -147,6 +151,7 @@ impl Command {
             Self::Ask(args) => ask::ask(&args)?,
             Self::Evaluate(args) => evaluate::evaluate(&args)?,
             Self::Identify(args) => identity::identify(&args)?,
+            Self::CheckTls(args) => tls_check::check_tls(&args, &members()?)?,
             Self::Inspect(args) => inspect::inspect(&args).map_err(|error| causes(&error))?,
             Self::Libraries(args) => libraries::print_libraries(&args)?,
             Self::Postmortem(args) => dumps::postmortem(&args)?,

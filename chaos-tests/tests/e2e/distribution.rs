@@ -5,10 +5,12 @@ use chaos_tests::artifacts::choirs;
 use chaos_tests::choir::{Choir, PATIENCE, let_in};
 use chaos_tests::crowd::{self, Crowd};
 use chaos_tests::wait;
+use relupd_release::terms::consult_one;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// Its release roots do not depend on the names of nodes.
 pub(crate) async fn cluster(size: u8) -> TestCluster {
@@ -66,6 +68,89 @@ async fn erlang_nodes_stay_one_cluster_through_rollouts_and_renewals_and_reject_
     for how in [Path::new("plain"), Path::new("anonymous"), &peer_list] {
         assert_eq!(let_in(how, &peer_list, &addresses[..2]).await.unwrap(), 0, "{how:?}");
     }
+}
+
+/// Returns a VM's `-ssl_dist_optfile`, as OTP reads it.
+fn tls_options_of(pid: u32) -> Vec<u8> {
+    let arguments = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
+    let path = arguments.split('\0').skip_while(|word| *word != "-ssl_dist_optfile").nth(1).unwrap();
+    fs::read(path.replace("/proc/self/", &format!("/proc/{pid}/"))).unwrap()
+}
+
+/// OTP 28.5.0.11 and 29.2.1 boot with nothing else in that file, although earlier versions evaluate it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_vm_gets_a_plain_term_as_its_tls_options_and_can_restart_in_place_after_a_hot_upgrade() {
+    let test = cluster(2).await;
+    let choir = Choir::on(&test.cluster, "choir", "").unwrap();
+    let tls = format!("mode = \"tls\"\nport = {}", test.cluster.another_app_port().unwrap());
+    choir.prepare(&choirs(None).await.unwrap(), &tls).await.unwrap();
+    for version in ["1.0.0", "1.1.0"] {
+        choir.roll(Some(version)).await.unwrap();
+        let pid = choir.in_tune().await.unwrap()[0].pid;
+        let options = consult_one(&tls_options_of(pid)).expect("the options are not a plain term");
+        assert_eq!(options, consult_one(b"[{server, []}, {client, []}].").unwrap());
+
+        let rpc = async |code| choir.ctl.run(&["app", "rpc", "choir", "--node", "n1", code]).await;
+        rpc("persistent_term:put(first_boot, true), timer:apply_after(200, init, restart, []).")
+            .await
+            .unwrap();
+        let has_restarted = async || {
+            Ok(rpc("persistent_term:get(first_boot, false).").await?.stdout.contains("false").then_some(()))
+        };
+        wait::until("the VM has restarted", PATIENCE, has_restarted).await.unwrap();
+        let restarted = &choir.in_tune().await.unwrap()[0];
+        assert_eq!((restarted.pid, restarted.version.as_str()), (pid, version));
+    }
+}
+
+/// Rebuilds a release with an `ssl` that has another version, and whose supervisor runs `$2` in place of its start.
+const WITH_CHANGED_SSL: &str = r#"mkdir tree; tar -xzf "$1" -C tree; cd tree
+    ssl=$(cd lib && echo ssl-*)
+    mv "lib/$ssl" "lib/$ssl.1"
+    erl -noshell -eval '
+        Patch = fun Patch(Term) when is_tuple(Term) -> list_to_tuple(Patch(tuple_to_list(Term)));
+                    Patch([$$ | _] = Path) -> lists:flatten(string:replace(Path, "'"$ssl"'", "'"$ssl"'.1"));
+                    Patch([Head | Tail]) -> [Patch(Head) | Patch(Tail)];
+                    Patch(Other) -> Other
+                end,
+        [begin {ok, Bytes} = file:read_file(File), file:write_file(File, term_to_binary(Patch(binary_to_term(Bytes)))) end
+         || File <- filelib:wildcard("releases/*/*.boot")],
+        halt().'
+    sed -i "s/{ssl,\"${ssl#ssl-}/&.1/" releases/*.rel releases/*/*.rel
+    sed -i "s/{vsn, *\"${ssl#ssl-}/&.1/" "lib/$ssl.1/ebin/ssl.app"
+    printf -- '-module(ssl_dist_sup).\n-export([start_link/0]).\nstart_link() -> %s.\n' "$2" >../ssl_dist_sup.erl
+    erlc -o "lib/$ssl.1/ebin" ../ssl_dist_sup.erl
+    tar -czf ../changed.tar.gz ."#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plan_is_refused_if_the_new_otp_lacks_a_private_detail_that_tls_needs() {
+    let test = cluster(1).await;
+    let choir = Choir::on(&test.cluster, "choir", "").unwrap();
+    let archives = choirs(None).await.unwrap();
+    let push = async |archive: PathBuf| {
+        choir.ctl.run(&["release", "push", "--replace", &archive.to_string_lossy()]).await.unwrap();
+    };
+    push(archives.join("choir-1.0.0.tar.gz")).await;
+    choir
+        .apply(&format!("mode = \"tls\"\nport = {}", test.cluster.another_app_port().unwrap()))
+        .await
+        .unwrap();
+    choir.roll(Some("1.0.0")).await.unwrap();
+    let pid = choir.in_tune().await.unwrap()[0].pid;
+
+    for (start, cause) in [
+        ("ignore", "net_sup_does_not_own_the_table"),
+        ("ets:new(ssl_dist_opts, [named_table]), ignore", "cannot connect to each other"),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let mut script = Command::new("sh");
+        script.args(["-ec", WITH_CHANGED_SSL, "sh"]).arg(archives.join("choir-1.1.0.tar.gz")).arg(start);
+        assert!(script.current_dir(&directory).status().unwrap().success());
+        push(directory.path().join("changed.tar.gz")).await;
+        let plan = choir.ctl.run(&["plan", "choir", "1.1.0"]).await.unwrap().stdout;
+        assert_says(&plan, &["would be refused", "does not work with the OTP of 1.1.0", cause]);
+    }
+    assert_eq!(choir.in_tune().await.unwrap()[0].pid, pid);
 }
 
 #[tokio::test(flavor = "multi_thread")]

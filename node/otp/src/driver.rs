@@ -25,6 +25,7 @@ use crate::preflight::host::HostChecks;
 use crate::preflight::hot::HotChecks;
 use crate::preflight::overlap::OverlapChecks;
 use crate::preflight::start::StartChecks;
+use crate::preflight::tls::TlsCheck;
 use crate::queries::app_vm::AppVm;
 use crate::relup::Relups;
 use crate::reuse::ReusedJobs;
@@ -125,6 +126,7 @@ impl ErlangDriver {
         let host = part!(HostChecks { settings, service, root, reused });
         let start = part!(StartChecks { vm, app_vm, renderer });
         let evaluation = part!(EvaluationCheck { vm, service, start_settings, root, renderer });
+        let tls = part!(TlsCheck { settings, service, root, reused });
         let data = part!(DataChecks { settings, vm, service, start_settings, app_vm, root, renderer });
         let second_slot = part!(OverlapChecks { settings, vm, service, root, slots });
         let checks = part!(Checker {
@@ -139,6 +141,7 @@ impl ErlangDriver {
             host,
             start,
             evaluation,
+            tls,
             data,
             files,
             second_slot,

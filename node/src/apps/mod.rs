@@ -23,5 +23,6 @@ mod reinstall;
 mod replacement;
 pub(crate) mod settings;
 pub(crate) mod tasks;
+pub(crate) mod tls_check;
 pub(crate) mod variables;
 mod vitals;

@@ -187,6 +187,15 @@ pub trait Preflight: Send + Sync {
         Ok(None)
     }
 
+    /// Checks that the target can form the app's cluster. `running` are the app's current settings.
+    async fn distribution_check(
+        &self,
+        _next: &NextStart<'_>,
+        _running: Option<&StartSettings>,
+    ) -> Result<Option<Check>, DriverError> {
+        Ok(None)
+    }
+
     /// Checks that the next instance finds the data of the current one.
     async fn data_checks(&self, _next: &NextStart<'_>) -> Result<Vec<Check>, DriverError> {
         Ok(Vec::new())

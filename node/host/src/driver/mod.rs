@@ -166,7 +166,9 @@ impl Driver {
         if let Some(settings) = &next.settings {
             checks.extend(self.checks.address_check(settings).await?);
         }
-        checks.extend(self.checks.configuration_check(next, self.settings_before(next.transition)).await?);
+        let running = self.settings_before(next.transition);
+        checks.extend(self.checks.distribution_check(next, running.as_ref()).await?);
+        checks.extend(self.checks.configuration_check(next, running).await?);
         checks.extend(host_variables(self.variable_problems().await));
         Ok(checks)
     }

@@ -2,7 +2,7 @@
 //! intended. `relupd erlexec` takes over at the point where the script would start the VM.
 
 use super::arguments::VmArguments;
-use super::boot_script::copy_with_hook;
+use super::boot_script::{self, Additions};
 use super::home::{Home, make_private};
 use super::modules::LinkCode;
 use super::rehearsal::update_shared_files;
@@ -85,17 +85,10 @@ fn direct_command(
     there(shipped.with_added_extension("boot"))?;
     let boot = Layout::boot_instead_of(&layout.release(&pointer.release), &shipped)
         .unwrap_or_else(|| shipped.clone());
-    let boot = match make_private(&scratch::choose(&home.data), &instance_directory(pointer.release.as_str()))
-    {
-        Ok(private) => copy_with_hook(&boot, &shipped, &link.boot_hook(), &private).unwrap_or(boot),
-        Err(error) => {
-            copy_files::log(&format!(
-                "errors during the boot are not counted: {}",
-                relupd_core::chain(&error)
-            ));
-            boot
-        }
-    };
+    let mode = managed::mode();
+    let private = make_private(&scratch::choose(&home.data), &instance_directory(pointer.release.as_str()));
+    let additions = Additions { hook: Some(&link.boot_hook()), has_tls: mode.has_tls() };
+    let boot = boot_script::copy([&boot, &shipped], additions, private)?;
     let config = release.join("sys");
     there(config.with_added_extension("config"))?;
     let vm_args = release.join("vm.args");
@@ -122,7 +115,8 @@ fn direct_command(
     for variable in ["ERTS_LIB_DIR", "RELEASE_LIB"] {
         command.args(["-boot_var", variable]).arg(tree.libraries());
     }
-    let own = managed::take_over(VmArguments::of_file(vm_args), &mut command, &layout.peer_list(), link)?;
+    let own =
+        managed::take_over(mode, VmArguments::of_file(vm_args), &mut command, &layout.peer_list(), link)?;
     command.args(link.arguments(&layout.socket(slot::own()))).args(own.into_vec());
     Ok(command)
 }

@@ -1,6 +1,9 @@
 //! Runs relupd's modules from the boot script. An `-eval` only runs after the boot.
 
 use super::copy_files::log;
+use super::modules;
+use relupd_core::chain;
+use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_release::terms::{Term, external};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -9,28 +12,49 @@ use std::{fs, io};
 /// puts its own filter first, and telemetry accepts no handler until it runs. sasl starts the release handler.
 const AFTER: [&str; 4] = ["stdlib", "logger", "telemetry", "sasl"];
 
-/// Writes a copy of the boot script that also evaluates the file `hook`, and returns its path for `-boot`. Both paths
-/// have no extension. If there is no copy, the app can still boot from the original.
-///
-/// `shipped` is the script that the release would boot by itself. It differs if the release was given another version.
-pub(super) fn copy_with_hook(boot: &Path, shipped: &Path, hook: &str, directory: &Path) -> Option<PathBuf> {
-    write_copy(boot, shipped, hook, directory)
-        .inspect_err(|error| {
-            log(&format!(
-                "cannot copy the boot script {}.boot ({error}), so errors during the boot are not counted",
-                boot.display()
-            ))
-        })
-        .ok()
+/// What a copy of a boot script does beyond the original.
+#[derive(Clone, Copy)]
+pub(super) struct Additions<'a> {
+    /// The path of expressions to evaluate during the boot.
+    pub(super) hook: Option<&'a str>,
+    /// Whether it first loads the modules of TLS distribution. The VM then cannot boot from the original.
+    pub(super) has_tls: bool,
 }
 
-fn write_copy(boot: &Path, shipped: &Path, hook: &str, directory: &Path) -> io::Result<PathBuf> {
+/// Writes a copy of the boot script into `directory`, and returns the path for `-boot`. Both paths have no extension.
+/// If a VM can do without the copy, a failure is only logged, and the path is the original's.
+///
+/// `shipped` is the script that the release would boot by itself. It differs if the release was given another version.
+pub(super) fn copy(
+    [boot, shipped]: [&Path; 2],
+    additions: Additions<'_>,
+    directory: Result<PathBuf, LaunchError>,
+) -> Result<PathBuf, LaunchError> {
+    let copied = directory.and_then(|directory| {
+        write_copy(boot, shipped, additions, &directory)
+            .map_err(|source| io_error("copy the boot script", &boot.with_added_extension("boot"), source))
+    });
+    match copied {
+        Err(error) if !additions.has_tls => {
+            log(&format!("errors during the boot are not counted: {}", chain(&error)));
+            Ok(boot.to_owned())
+        }
+        copied => copied,
+    }
+}
+
+fn write_copy(
+    boot: &Path,
+    shipped: &Path,
+    additions: Additions<'_>,
+    directory: &Path,
+) -> io::Result<PathBuf> {
     let malformed = || io::Error::other("it is not a release's boot script");
     let mut script = read(boot)?;
     if boot != shipped {
         script = with_id_of(&script, &read(shipped)?).ok_or_else(malformed)?;
     }
-    let script = with_hook(&script, hook).ok_or_else(malformed)?;
+    let script = with_additions(&script, additions).ok_or_else(malformed)?;
     // The version of a running VM is read from the end of this path.
     let version = boot.parent().and_then(Path::file_name).ok_or_else(malformed)?;
     let release = directory.join("releases").join(version);
@@ -61,14 +85,19 @@ fn apply(module: &str, function: &str, arguments: Vec<Term>) -> Term {
 }
 
 /// `file:eval/1` returns its errors, and `init` ignores the result, so the hook cannot stop the boot.
-fn with_hook(script: &Term, hook: &str) -> Option<Term> {
+fn with_additions(script: &Term, additions: Additions<'_>) -> Option<Term> {
     let [tag, id, instructions] = script.as_tuple()? else { return None };
-    let hook = apply("file", "eval", vec![Term::string(hook)]);
+    let hook = additions.hook.map(|hook| apply("file", "eval", vec![Term::string(hook)]));
     let mut all = Vec::new();
+    if additions.has_tls {
+        for (name, code) in modules::of_distribution() {
+            all.push(apply("erlang", "load_module", vec![Term::atom(name), Term::Binary(code.to_vec())]));
+        }
+    }
     for instruction in instructions.as_list()? {
         all.push(instruction.clone());
         if started_by(instruction).is_some_and(|application| AFTER.contains(&application)) {
-            all.push(hook.clone());
+            all.extend(hook.clone());
         }
     }
     Some(Term::Tuple(vec![tag.clone(), id.clone(), Term::List(all)]))
@@ -97,18 +126,36 @@ mod tests {
         consult_one(text.as_bytes()).unwrap()
     }
 
+    /// Copies a boot script with this content. Returns the path for `-boot`, relative to the test's directory.
+    fn copy_of(root: &Path, content: &[u8], has_tls: bool) -> Result<PathBuf, LaunchError> {
+        let boot = root.join("1/start");
+        fs::create_dir_all(root.join("1")).unwrap();
+        fs::write(root.join("1/start.boot"), content).unwrap();
+        let additions = Additions { hook: Some("/hook"), has_tls };
+        let path = copy([&boot, &boot], additions, Ok(root.join("private")))?;
+        Ok(path.strip_prefix(root).unwrap().to_owned())
+    }
+
     #[test]
     fn the_copy_differs_only_by_its_hooks_and_a_damaged_script_has_none() {
         let root = tempfile::tempdir().unwrap();
-        let (release, private) = (root.path().join("1"), root.path().join("private"));
-        fs::create_dir(&release).unwrap();
-        let copy_of = |content: &[u8]| {
-            fs::write(release.join("start.boot"), content).unwrap();
-            copy_with_hook(&release.join("start"), &release.join("start"), "/hook", &private)
-        };
-        assert_eq!(copy_of(b"damaged"), None);
-        assert_eq!(copy_of(&external::encode(&script(""))), Some(private.join("releases/1/start")));
-        let copy = external::decode(&fs::read(private.join("releases/1/start.boot")).unwrap()).unwrap();
-        assert_eq!(copy, script(r#"{apply, {file, eval, ["/hook"]}},"#));
+        assert_eq!(copy_of(root.path(), b"damaged", false).unwrap(), Path::new("1/start"));
+        let path = copy_of(root.path(), &external::encode(&script("")), false).unwrap();
+        assert_eq!(path, Path::new("private/releases/1/start"));
+        assert_eq!(read(&root.path().join(path)).unwrap(), script(r#"{apply, {file, eval, ["/hook"]}},"#));
+    }
+
+    #[test]
+    fn with_tls_the_copy_loads_distribution_first_and_is_required() {
+        let root = tempfile::tempdir().unwrap();
+        let error = copy_of(root.path(), b"damaged", true).unwrap_err();
+        assert!(chain(&error).starts_with("cannot copy the boot script"), "{error}");
+        let path = copy_of(root.path(), &external::encode(&script("")), true).unwrap();
+        let copied = read(&root.path().join(path)).unwrap();
+        let instructions = copied.as_tuple().unwrap()[2].as_list().unwrap();
+        for (instruction, module) in instructions.iter().zip(["relupd_cluster", "relupd_plain_dist"]) {
+            let text = instruction.to_string().replace(' ', "");
+            assert!(text.starts_with(&format!("{{apply,{{erlang,load_module,[{module},<<")));
+        }
     }
 }

@@ -2,10 +2,11 @@
 //! prepared. Adds the link, sets the working directory, and maps paths in the script's tree to the release.
 
 use super::arguments::{self, VmArguments, of_variable};
+use super::boot_script::{self, Additions};
 use super::distribution::{self, DistributionSettings, epmd_variables, is_name_taken};
 use super::modules::LinkCode;
 use super::script::{ErlexecTask, HANDOVER, Handover, PROGRAM_VARIABLE, TEMPORARY_NAME};
-use super::{boot_script, dumps, evaluate, identity, managed, render, slot};
+use super::{dumps, evaluate, identity, managed, render, slot};
 use crate::root::layout::Layout;
 use relupd_core::message;
 use relupd_host::launcher::error::{LaunchError, io_error};
@@ -97,7 +98,7 @@ fn with_distribution(
 
 fn exec_app(mut command: Command, given: &[OsString], handover: &Handover) -> Result<!, LaunchError> {
     let mut given = given.to_vec();
-    let mut link = LinkCode::prepare()?;
+    let (mode, mut link) = (managed::mode(), LinkCode::prepare()?);
     if let Some(boot) = given.iter_mut().skip_while(|argument| *argument != "-boot").nth(1) {
         let is_labelled = handover.tree.join("releases").join(&handover.release).is_symlink();
         let own = match Layout::boot_instead_of(&handover.releases.join(&handover.release), Path::new(boot)) {
@@ -105,9 +106,8 @@ fn exec_app(mut command: Command, given: &[OsString], handover: &Handover) -> Re
             Some(_) | None => Path::new(boot).to_owned(),
         };
         let private = handover.scratch().join(handover.instance());
-        *boot = boot_script::copy_with_hook(&own, Path::new(boot), &link.boot_hook(), &private)
-            .unwrap_or(own)
-            .into();
+        let additions = Additions { hook: Some(&link.boot_hook()), has_tls: mode.has_tls() };
+        *boot = boot_script::copy([&own, Path::new(boot)], additions, Ok(private))?.into();
     }
     let (all, is_local) = with_distribution(&given, handover, is_name_taken)?;
     let resolver = handover.scratch().join(RESOLVER);
@@ -125,7 +125,7 @@ fn exec_app(mut command: Command, given: &[OsString], handover: &Handover) -> Re
     if env::var("NAME").is_ok_and(|name| name == TEMPORARY_NAME) {
         command.env_remove("NAME").env_remove("VMARGS_PATH");
     }
-    let all = managed::take_over(all, &mut command, &handover.peer_list, &mut link)?;
+    let all = managed::take_over(mode, all, &mut command, &handover.peer_list, &mut link)?;
     command.args(link.arguments(&handover.socket)).args(all.into_vec()).current_dir(&handover.home);
     let run = handover.socket.parent().unwrap_or(Path::new("/"));
     let _inherited = slot::open_socket(&SlotsFile::within(run))?;

@@ -15,6 +15,9 @@ use std::process::Command;
 /// Ignored by OTP. It lets the daemon detect that the host's address has changed since the VM started.
 pub(crate) const ADDRESS_FLAG: &str = "-relupd_address";
 
+/// Gives `relupd_cluster` the path of the peer list, and the release's own distribution module or `none`.
+const PEER_LIST_FLAG: &str = "-relupd_peer_list";
+
 /// `erlexec` puts the first before the arguments, and the others after them.
 pub(crate) const FLAG_VARIABLES: [&str; 3] = ["ERL_AFLAGS", "ERL_FLAGS", "ERL_ZFLAGS"];
 
@@ -43,14 +46,14 @@ pub(super) fn for_helpers(task: &ErlexecTask) -> &'static [&'static str] {
     if mode().is_closed() || starts_no_app { &["-start_epmd", "false", "-dist_listen", "false"] } else { &[] }
 }
 
-/// Returns the arguments for the VM that `command` starts.
+/// Returns the arguments for the VM that `command` starts. With TLS, its boot script must be a copy from `boot_script`.
 pub(super) fn take_over(
+    mode: DistributionMode,
     given: VmArguments,
     command: &mut Command,
     peer_list: &Path,
     modules: &mut LinkCode,
 ) -> Result<VmArguments, LaunchError> {
-    let mode = mode();
     if mode == DistributionMode::Release {
         return Ok(given);
     }
@@ -64,11 +67,11 @@ pub(super) fn take_over(
         if !sets_partition_rule(&all, command) {
             all.flags.extend(["-kernel", PARTITION_RULE, "false"].map(OsString::from));
         }
-        let options = modules.tls_options(peer_list, (!mode.is_closed()).then_some(&plain));
-        all.set(
-            "-ssl_dist_optfile",
-            &options.map_err(|source| io_error("prepare TLS with", peer_list, source))?,
-        );
+        let plain = if mode.is_closed() { "none" } else { &plain };
+        all.flags.extend([PEER_LIST_FLAG.into(), peer_list.into(), plain.into()]);
+        let options =
+            modules.tls_options().map_err(|source| io_error("prepare TLS with", peer_list, source))?;
+        all.set("-ssl_dist_optfile", &options);
         command.env("RELEASE_NODE", identity.name);
     }
     Ok(all)

@@ -25,3 +25,4 @@ pub(crate) mod render_line;
 pub(crate) mod script;
 pub(super) mod slot;
 mod test_boot;
+pub mod tls_check;

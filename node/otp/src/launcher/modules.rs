@@ -9,7 +9,7 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Compiled from the `.erl` files in the same directory.
-const MODULES: [(&str, &[u8]); 38] = [
+const MODULES: [(&str, &[u8]); 39] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
@@ -46,9 +46,19 @@ const MODULES: [(&str, &[u8]); 38] = [
     ("relupd_crashes", include_bytes!("../vm/relupd_crashes.beam")),
     ("relupd_collector", include_bytes!("../vm/relupd_collector.beam")),
     ("relupd_releases", include_bytes!("../vm/relupd_releases.beam")),
+    ("relupd_restart", include_bytes!("../vm/relupd_restart.beam")),
     ("relupd_stop", include_bytes!("../vm/relupd_stop.beam")),
     ("relupd_link", include_bytes!("../vm/relupd_link.beam")),
 ];
+
+/// The content of `-ssl_dist_optfile`. OTP documents it as a plain term, and newer patches refuse anything else.
+/// `relupd_cluster` fills in the options, because they change with each certificate.
+const TLS_OPTIONS: &str = "[{server, []}, {client, []}].\n";
+
+/// Returns the modules that TLS distribution calls while the kernel starts, long before any `-eval` could load them.
+pub(super) fn of_distribution() -> impl Iterator<Item = (&'static str, &'static [u8])> {
+    MODULES.into_iter().filter(|(name, _)| ["relupd_cluster", "relupd_plain_dist"].contains(name))
+}
 
 /// The link's modules, which connect the VM to the daemon. The VM inherits the open files and keeps them, because
 /// `init:restart` evaluates its command line again.
@@ -84,15 +94,9 @@ impl LinkCode {
         ["-eval".to_owned(), link_expression(&self.modules, socket)]
     }
 
-    /// Returns the path for `-ssl_dist_optfile`. OTP evaluates the file just before distribution starts, long before
-    /// any `-eval`, so it also loads the modules. `plain` is the release's own distribution module, if that is kept.
-    pub(super) fn tls_options(&mut self, peer_list: &Path, plain: Option<&str>) -> io::Result<String> {
-        let (peer_list, plain) = (erlang_string(&peer_list.to_string_lossy()), plain.unwrap_or("none"));
-        let text = format!(
-            "%% coding: latin-1\nbegin {},relupd_cluster:boot(<<{peer_list}>>,'{plain}') end.\n",
-            loading(&self.modules)
-        );
-        Ok(path_of(self.tls_options.insert(sealed("relupd_tls_options", text.as_bytes())?)))
+    /// Returns the path for `-ssl_dist_optfile`.
+    pub(super) fn tls_options(&mut self) -> io::Result<String> {
+        Ok(path_of(self.tls_options.insert(sealed("relupd_tls_options", TLS_OPTIONS.as_bytes())?)))
     }
 }
 

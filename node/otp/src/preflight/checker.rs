@@ -12,6 +12,7 @@ use super::listen::check_address;
 use super::overlap::OverlapChecks;
 use super::start::StartChecks;
 use super::state::check_position;
+use super::tls::TlsCheck;
 use super::{CheckedFor, WHAT};
 use crate::configuration::{StartOutcome, start_files};
 use crate::error::Result;
@@ -48,6 +49,7 @@ pub(crate) struct Checker {
     pub(crate) host: Arc<HostChecks>,
     pub(crate) start: Arc<StartChecks>,
     pub(crate) evaluation: Arc<EvaluationCheck>,
+    pub(crate) tls: Arc<TlsCheck>,
     pub(crate) data: Arc<DataChecks>,
     pub(crate) files: Arc<WorkingFiles>,
     pub(crate) second_slot: Arc<OverlapChecks>,
@@ -197,6 +199,14 @@ impl Preflight for Checker {
         running: Option<StartSettings>,
     ) -> Result<Option<Check>> {
         self.evaluation.run(next, running).await
+    }
+
+    async fn distribution_check(
+        &self,
+        next: &NextStart<'_>,
+        running: Option<&StartSettings>,
+    ) -> Result<Option<Check>> {
+        self.tls.run(next, running).await
     }
 
     async fn data_checks(&self, next: &NextStart<'_>) -> Result<Vec<Check>> {

@@ -14,6 +14,7 @@ pub(crate) mod overlap;
 pub mod proxy;
 pub(crate) mod start;
 mod state;
+pub(crate) mod tls;
 
 use relupd_core::spec::ResolvedSpec;
 use relupd_host::driver::backend::PlannedTransition;

@@ -6,7 +6,7 @@
 %% The process is a child of the kernel's net_sup, and its end would be the VM's: nothing in its loop may fail.
 -module(relupd_cluster).
 
--export([boot/2, roster/0, verify/3, any_host/2, await_peers/0, connections/0]).
+-export([boot_script/0, roster/0, verify/3, any_host/2, await_peers/0, connections/0]).
 -export([start_link/0, init/0, register_node/2, register_node/3, listen_port_please/2, address_please/3,
          port_please/2, port_please/3, names/0, names/1]).
 
@@ -25,18 +25,26 @@
 %% IP_FREEBIND, which IPv6 sockets have too. The app must start even if the host does not have its private address yet.
 -define(FREEBIND, {raw, 0, 15, <<1:32/little>>}).
 
-%% Evaluated as the VM's -ssl_dist_optfile, before distribution starts. Plain is the release's own protocol in the mode
-%% `both`, else none.
-boot(Path, Plain) ->
+%% Prepares distribution from the roster. It runs in net_sup, which owns OTP's table of TLS options, before net_kernel starts.
+%% Plain is the release's own protocol in the mode `both`, else none.
+prepare() ->
+    %% A failed insertion would put the VM's key into the log.
+    ets:info(ssl_dist_opts, owner) =:= self() orelse exit({net_sup_does_not_own_the_table, ssl_dist_opts}),
+    {ok, [[Path, Plain]]} = init:get_argument(relupd_peer_list),
+    {ok, [[Script | _] | _]} = init:get_argument(boot),
     Roster = #{address := Address} = read(Path),
-    persistent_term:put(?MODULE, #{path => Path, roster => Roster}),
+    persistent_term:put(?MODULE, #{path => Path, roster => Roster, boot_script => Script}),
     %% The process of each TLS connection, and the seat of the certificate that it has accepted.
     ?MODULE = ets:new(?MODULE, [named_table, public]),
-    relupd_plain_dist:prepare(Plain),
+    relupd_plain_dist:prepare(list_to_atom(Plain)),
     ok = application:set_env(kernel, inet_dist_use_interface, Address),
     Listen = application:get_env(kernel, inet_dist_listen_options, []),
     ok = application:set_env(kernel, inet_dist_listen_options, [?FREEBIND | Listen]),
-    options(Roster).
+    ets:insert(ssl_dist_opts, options(Roster)).
+
+%% The script that has loaded this module, or none if relupd does not manage the VM's distribution.
+boot_script() ->
+    maps:get(boot_script, persistent_term:get(?MODULE, #{}), none).
 
 read(Path) ->
     {ok, Bytes} = prim_file:read_file(Path),
@@ -75,6 +83,7 @@ verify({'OTPCertificate', Signed, _Algorithm, _Signature}, valid_peer, State) ->
 %% ---- in place of epmd
 
 start_link() ->
+    prepare(),
     {ok, proc_lib:spawn_link(?MODULE, init, [])}.
 
 register_node(Name, Port) ->

@@ -340,7 +340,7 @@ query({make_permanent, Boot, Config}) ->
     %% Elixir completes the configuration again at init:restart/0, and finds it by these.
     true = os:putenv("RELEASE_SYS_CONFIG", Config),
     true = os:putenv("RELEASE_VSN", filename:basename(filename:dirname(Config))),
-    init:make_permanent(Boot, Config);
+    init:make_permanent(relupd_restart:boot_script(Boot), Config);
 query({built_as, Version}) ->
     true = os:putenv("RELEASE_VSN", Version),
     ok;

@@ -35,7 +35,7 @@ plain() ->
     ets:lookup_element(?MODULE, module, 2).
 
 listen(Name, Host) ->
-    %% OTP has asked for the children of each protocol before this module was loaded.
+    %% OTP starts only the -epmd_module, which is relupd's.
     _ = erl_epmd:start_link(),
     OfTls = application:get_env(kernel, inet_dist_use_interface),
     use_interface(ets:lookup_element(?MODULE, interface, 2)),
