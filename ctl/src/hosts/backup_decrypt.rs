@@ -7,7 +7,7 @@ use crate::prompt::hidden::hidden_line;
 use age::secrecy::SecretString;
 use age::ssh::{EncryptedKey, UnsupportedKey};
 use age::stream::StreamReader;
-use age::{DecryptError, Identity, x25519};
+use age::{DecryptError, Identity, pq, x25519};
 use relupd_core::{Message, bail, ensure, message};
 use std::io::{self, BufReader, ErrorKind, IsTerminal as _, Read};
 use std::path::{Path, PathBuf};
@@ -97,7 +97,9 @@ async fn unlock(path: &Path, text: &str) -> anyhow::Result<Vec<Box<dyn Identity>
     let lines = Vec::from_iter(text.trim().lines().map(str::trim));
     let mut identities: Vec<Box<dyn Identity>> = Vec::new();
     for line in &lines {
-        if let Ok(identity) = line.parse::<x25519::Identity>() {
+        if let Ok(identity) = line.parse::<pq::Identity>() {
+            identities.push(Box::new(identity));
+        } else if let Ok(identity) = line.parse::<x25519::Identity>() {
             identities.push(Box::new(identity));
         }
     }

@@ -1,16 +1,13 @@
 //! Writes the file of a backup, in the age format if the user has named public keys.
 
-#![expect(
-    deprecated,
-    reason = "users have ssh and X25519 keys, which age does not allow beside post-quantum ones"
-)]
+#![expect(deprecated, reason = "users still have ssh and X25519 keys, which are not post-quantum")]
 
 use crate::error::Context as _;
 use crate::files::{self, NewFile};
 use crate::output::human;
 use age::ssh::ParseRecipientKeyError;
 use age::stream::StreamWriter;
-use age::{Recipient, x25519};
+use age::{Identity, Recipient, pq, x25519};
 use relupd_core::{Message, bail, ensure};
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek as _, Write};
@@ -21,11 +18,22 @@ use tokio::signal::unix::{SignalKind, signal};
 const PRIVATE_KEY_SIGNS: [&str; 4] =
     ["PRIVATE KEY-", "AGE-SECRET-KEY-", "AGE-PLUGIN-", "PuTTY-User-Key-File"];
 
-const SUPPORTED_KEYS: &str = "use an Ed25519 or RSA key from ssh-keygen, or a key from age-keygen";
+const PASS_PUBLIC_KEY: &str =
+    "pass the public key: the .pub file of an ssh key, or the output of `age-keygen -y`";
+
+/// The type is named because ssh-keygen's default is ECDSA since OpenSSH 10.7, and age cannot use that.
+const CREATE_SSH_KEY: &str =
+    "create a key with `ssh-keygen -t ed25519 -f ~/.ssh/relupd-backup`, and pass its .pub file";
+
+/// One line of a file of public keys.
+pub(super) struct PublicKey {
+    recipient: Box<dyn Recipient>,
+    is_post_quantum: bool,
+}
 
 /// The keys of `--encrypt-to`. Without any, the backup is not encrypted.
 #[derive(Default)]
-pub(crate) struct PublicKeys(Vec<Box<dyn Recipient>>);
+pub(crate) struct PublicKeys(Vec<PublicKey>);
 
 impl PublicKeys {
     pub(crate) fn read(paths: &[PathBuf]) -> anyhow::Result<Self> {
@@ -34,7 +42,30 @@ impl PublicKeys {
             let text = read_key_file("--encrypt-to", path)?;
             keys.extend(parse_keys(&text).with_context(|| format!("cannot encrypt to {}", path.display()))?);
         }
-        Ok(Self(keys))
+        let keys = Self(keys);
+        ensure!(
+            !keys.has_post_quantum() || keys.0.iter().all(|key| key.is_post_quantum),
+            "age cannot encrypt one file to both post-quantum keys (age1pq1...) and ssh or classic age keys";
+            hint: "pass keys of one kind, or take one backup for each kind; `age-keygen -pq=false` creates a classic key"
+        );
+        Ok(keys)
+    }
+
+    fn has_post_quantum(&self) -> bool {
+        self.0.iter().any(|key| key.is_post_quantum)
+    }
+
+    /// Generates a key pair that age allows beside these keys.
+    fn generate_alike(&self) -> (Box<dyn Identity>, Box<dyn Recipient>) {
+        if self.has_post_quantum() {
+            let key = pq::Identity::generate();
+            let public = key.to_public();
+            (Box::new(key), Box::new(public))
+        } else {
+            let key = x25519::Identity::generate();
+            let public = key.to_public();
+            (Box::new(key), Box::new(public))
+        }
     }
 }
 
@@ -55,11 +86,11 @@ fn has_private_key(text: &str) -> bool {
 }
 
 /// No line is skipped, because its owner could not restore the backup. Errors quote nothing that may be a secret.
-pub(super) fn parse_keys(text: &str) -> anyhow::Result<Vec<Box<dyn Recipient>>> {
+pub(super) fn parse_keys(text: &str) -> anyhow::Result<Vec<PublicKey>> {
     ensure!(
         !has_private_key(text),
         "it has a private key";
-        hint: "pass the public key: the .pub file of an ssh key, or the output of `age-keygen -y`"
+        hint: "{PASS_PUBLIC_KEY}"
     );
     ensure!(
         !text.contains("BEGIN SSH2 PUBLIC KEY"),
@@ -74,27 +105,30 @@ pub(super) fn parse_keys(text: &str) -> anyhow::Result<Vec<Box<dyn Recipient>>> 
             keys.push(parse_key(line).with_context(|| format!("line {}", index + 1))?);
         }
     }
-    ensure!(!keys.is_empty(), "it has no key"; hint: "{SUPPORTED_KEYS}");
+    ensure!(!keys.is_empty(), "it has no key"; hint: "{PASS_PUBLIC_KEY}");
     Ok(keys)
 }
 
-fn parse_key(line: &str) -> Result<Box<dyn Recipient>, Message> {
+fn parse_key(line: &str) -> Result<PublicKey, Message> {
     let mut words = line.split_whitespace();
     let first = words.next().unwrap_or_default();
+    if let Ok(key) = first.parse::<pq::Recipient>() {
+        return Ok(PublicKey { recipient: Box::new(key), is_post_quantum: true });
+    }
     if let Ok(key) = first.parse::<x25519::Recipient>() {
-        return Ok(Box::new(key));
+        return Ok(PublicKey { recipient: Box::new(key), is_post_quantum: false });
     }
     let second = words.next().unwrap_or_default();
     match format!("{first} {second}").parse::<age::ssh::Recipient>() {
-        Ok(key) => Ok(Box::new(key)),
+        Ok(key) => Ok(PublicKey { recipient: Box::new(key), is_post_quantum: false }),
         Err(ParseRecipientKeyError::RsaModulusTooSmall | ParseRecipientKeyError::RsaModulusTooLarge) => {
-            bail!("an RSA key must have 2048 to 4096 bits"; hint: "create a key with `ssh-keygen -t ed25519`")
+            bail!("an RSA key must have 2048 to 4096 bits"; hint: "{CREATE_SSH_KEY}")
         }
         // The library reports a damaged key of a supported type in the same way.
         Err(ParseRecipientKeyError::Unsupported(kind)) if kind != "ssh-rsa" && kind != "ssh-ed25519" => {
-            bail!("keys of type {kind} are not supported"; hint: "{SUPPORTED_KEYS}")
+            bail!("keys of type {kind} are not supported"; hint: "{CREATE_SSH_KEY}")
         }
-        Err(_) => bail!("expected a complete public key"; hint: "{SUPPORTED_KEYS}"),
+        Err(_) => bail!("expected a complete public key"; hint: "{PASS_PUBLIC_KEY}"),
     }
 }
 
@@ -104,12 +138,12 @@ pub(crate) struct NewBackup {
     keys: PublicKeys,
     /// The user's private keys may be elsewhere, so the file is also encrypted to this one, to read it back and check
     /// it. It exists only in the memory of this process.
-    check_key: x25519::Identity,
+    check_key: (Box<dyn Identity>, Box<dyn Recipient>),
 }
 
 impl NewBackup {
     pub(crate) fn create(path: &Path, keys: PublicKeys) -> anyhow::Result<Self> {
-        Ok(Self { file: NewFile::create(path)?, keys, check_key: x25519::Identity::generate() })
+        Ok(Self { file: NewFile::create(path)?, check_key: keys.generate_alike(), keys })
     }
 
     pub(crate) fn is_encrypted(&self) -> bool {
@@ -128,10 +162,10 @@ impl NewBackup {
         if !self.is_encrypted() {
             return Ok(Writer::Clear(self.file.content()));
         }
-        let check_key = self.check_key.to_public();
-        let mut keys: Vec<&dyn Recipient> = vec![&check_key];
+        let (_, check_key) = &self.check_key;
+        let mut keys: Vec<&dyn Recipient> = vec![check_key.as_ref()];
         for key in &self.keys.0 {
-            keys.push(key.as_ref());
+            keys.push(key.recipient.as_ref());
         }
         let encryptor = age::Encryptor::with_recipients(keys.into_iter())?;
         Ok(Writer::Encrypted(Box::new(encryptor.wrap_output(self.file.content())?)))
@@ -147,9 +181,9 @@ impl NewBackup {
         if !self.is_encrypted() {
             return Ok(Box::new(self.file.content()));
         }
-        let key: &dyn age::Identity = &self.check_key;
+        let (key, _) = &self.check_key;
         let decryptor = age::Decryptor::new(BufReader::new(self.file.content()))?;
-        Ok(Box::new(decryptor.decrypt(std::iter::once(key))?))
+        Ok(Box::new(decryptor.decrypt(std::iter::once(key.as_ref() as &dyn Identity))?))
     }
 
     /// Returns the size of the file.

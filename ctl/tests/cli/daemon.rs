@@ -17,7 +17,7 @@ use std::any::{Any, TypeId};
 use std::collections::HashMap;
 use std::path::Path;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
@@ -45,7 +45,8 @@ impl Prepared {
     pub(crate) fn listen(self) -> Daemon {
         let directory = TempDir::new().unwrap();
         let listener = UnixListener::bind(directory.path().join(SOCKET)).unwrap();
-        let service = Service(Arc::new(self));
+        let (received, secrets) = mpsc::channel();
+        let service = Service(Arc::new(self), received);
         let server = tonic::transport::Server::builder()
             .add_service(AppServiceServer::new(service.clone()))
             .add_service(ClusterServiceServer::new(service.clone()))
@@ -58,15 +59,21 @@ impl Prepared {
             .add_service(RolloutServiceServer::new(service.clone()))
             .add_service(UpgradeServiceServer::new(service));
         tokio::spawn(server.serve_with_incoming(UnixListenerStream::new(listener)));
-        Daemon { directory }
+        Daemon { directory, secrets }
     }
 }
 
 pub(crate) struct Daemon {
     directory: TempDir,
+    secrets: mpsc::Receiver<Vec<u8>>,
 }
 
 impl Daemon {
+    /// The values of the secrets that have been set since the last call.
+    pub(crate) fn secrets(&self) -> Vec<Vec<u8>> {
+        self.secrets.try_iter().collect()
+    }
+
     /// The directory in which relupctl runs.
     pub(crate) fn directory(&self) -> &Path {
         self.directory.path()
@@ -91,7 +98,7 @@ pub(crate) fn text(bytes: &[u8]) -> String {
 }
 
 #[derive(Clone)]
-struct Service(Arc<Prepared>);
+struct Service(Arc<Prepared>, mpsc::Sender<Vec<u8>>);
 
 impl Service {
     fn prepared<T: Clone + 'static>(&self) -> Result<T, Status> {
@@ -121,7 +128,6 @@ service! { AppService {
     apply_app(ApplyAppRequest) -> ApplyAppResponse,
     list_apps(ListAppsRequest) -> ListAppsResponse,
     get_app(GetAppRequest) -> GetAppResponse,
-    set_secret(SetSecretRequest) -> SetSecretResponse,
     list_secrets(ListSecretsRequest) -> ListSecretsResponse,
     remove_secret(RemoveSecretRequest) -> RemoveSecretResponse,
     start_app(StartAppRequest) -> StartAppResponse,
@@ -141,6 +147,14 @@ service! { AppService {
     list_dumps(ListDumpsRequest) -> ListDumpsResponse,
     read_dump(ReadDumpRequest) -> ReadDumpResponse,
 }
+    async fn set_secret(
+        &self,
+        request: Request<v1::SetSecretRequest>,
+    ) -> Result<Response<v1::SetSecretResponse>, Status> {
+        self.1.send(request.into_inner().value).unwrap();
+        self.prepared().map(Response::new)
+    }
+
     type FollowLogsStream = Logs;
 
     async fn follow_logs(

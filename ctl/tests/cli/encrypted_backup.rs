@@ -1,15 +1,22 @@
 //! Encrypted backups work with keys from `ssh-keygen` and `age-keygen`, and with the `age` program.
 
 use crate::daemon::{Daemon, Prepared, text};
+use crate::terminal;
 use relupd_proto::api::v1;
 use std::fs;
-use std::io::{Read as _, Write as _};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-const KEYS: &str = "ssh-keygen -q -t ed25519 -N '' -f ed25519
-    ssh-keygen -q -t ed25519 -N '' -f other
-    age-keygen -o age; age-keygen -y age >age.pub";
+/// The installed `age-keygen` may write either kind of key, so one of each is in `keys`. `post-quantum.age` is a file
+/// that age 1.3.1 has encrypted to that key.
+const KEYS: &str = concat!(
+    "cp '",
+    env!("CARGO_MANIFEST_DIR"),
+    "'/tests/cli/keys/* .; mv classic age
+    for key in age post-quantum; do sed -n 's/^# public key: //p' $key >$key.pub; done
+    ssh-keygen -q -t ed25519 -N '' -f ed25519
+    ssh-keygen -q -t ed25519 -N '' -f other"
+);
 
 /// It fills more than one of age's chunks of 64 KiB.
 fn state() -> String {
@@ -52,9 +59,44 @@ async fn each_key_opens_the_backup_with_relupctl_and_with_age() {
     assert!(!String::from_utf8_lossy(&fs::read(directory.join("backup")).unwrap()).contains("hunter2"));
     for key in ["ed25519", "rsa", "age"] {
         assert_eq!(shell(directory, &format!("age --decrypt -i {key} backup")), state());
-        shell(directory, &format!(r"sed 's/$/\r/' {key} >windows"));
+        let private = fs::read_to_string(directory.join(key)).unwrap();
+        fs::write(directory.join("windows"), private.replace('\n', "\r\n")).unwrap();
         expect(&daemon, 0, "cluster restore backup --decrypt-with windows", "restored cluster").await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_post_quantum_key_opens_its_backup_but_cannot_be_mixed_with_others() {
+    let daemon = daemon();
+    expect(&daemon, 0, "cluster backup backup --encrypt-to post-quantum.pub", "encrypted to 1 key").await;
+    let stored = String::from_utf8_lossy_owned(fs::read(daemon.directory().join("backup")).unwrap());
+    assert_eq!([stored.matches("-> mlkem768x25519 ").count(), stored.matches("-> X25519").count()], [2, 0]);
+    for file in ["backup", "post-quantum.age"] {
+        expect(
+            &daemon,
+            0,
+            &format!("cluster restore {file} --decrypt-with post-quantum"),
+            "restored cluster",
+        )
+        .await;
+    }
+    for other in ["age.pub", "ed25519.pub"] {
+        let line = format!("cluster backup mixed --encrypt-to post-quantum.pub --encrypt-to {other}");
+        expect(&daemon, 1, &line, "take one backup for each kind").await;
+        assert!(!daemon.directory().join("mixed").exists());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_hint_for_an_ecdsa_key_names_a_command_that_works() {
+    let daemon = daemon();
+    shell(daemon.directory(), "mkdir .ssh; ssh-keygen -q -t ecdsa -b 384 -N '' -f ecdsa");
+    let refusal =
+        expect(&daemon, 1, "cluster backup backup --encrypt-to ecdsa.pub", "are not supported").await;
+    let command = refusal.split('`').nth(1).unwrap();
+    shell(daemon.directory(), &format!("HOME=$PWD; {command} -q -N ''"));
+    expect(&daemon, 0, "cluster backup backup --encrypt-to .ssh/relupd-backup.pub", "encrypted to 1 key")
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -89,7 +131,8 @@ async fn a_restore_says_what_is_wrong_with_the_key_or_the_file() {
     let daemon = daemon();
     expect(&daemon, 0, "cluster backup backup --encrypt-to age.pub", "encrypted to 1 key").await;
     // The last chunk has 80,000 - 65,536 bytes and a tag of 16, so `chunk` ends exactly between two chunks.
-    let damage = "head -c 60 backup >header; head -c -1 backup >short; head -c -14480 backup >chunk
+    let damage = "head -c 60 backup >header; size=$(wc -c <backup)
+        head -c $((size - 1)) backup >short; head -c $((size - 14480)) backup >chunk
         head -n 3 ed25519 >half; echo state | age --armor -R age.pub >armored";
     shell(daemon.directory(), damage);
     for (arguments, expected) in [
@@ -108,30 +151,6 @@ async fn a_restore_says_what_is_wrong_with_the_key_or_the_file() {
     }
 }
 
-/// Returns what the terminal has shown.
-fn restore_on_terminal(directory: &Path, passphrase: &str) -> String {
-    let line = r#""$RELUPCTL" --socket relupd.sock cluster restore backup --decrypt-with locked"#;
-    let mut command = Command::new("script");
-    command.args(["-qc", line, "/dev/null"]).current_dir(directory).env_clear();
-    command
-        .env("PATH", "/usr/bin:/bin")
-        .env("HOME", directory)
-        .env("RELUPCTL", env!("CARGO_BIN_EXE_relupctl"));
-    let mut terminal = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let mut keyboard = terminal.stdin.take().unwrap();
-    let mut screen = terminal.stdout.take().unwrap();
-    let mut shown = Vec::new();
-    let mut byte = [0];
-    while screen.read(&mut byte).unwrap() > 0 {
-        shown.extend(byte);
-        if shown.ends_with(b"passphrase for locked: ") {
-            keyboard.write_all(format!("{passphrase}\n").as_bytes()).unwrap();
-        }
-    }
-    terminal.wait().unwrap();
-    text(&shown)
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn the_passphrase_of_a_key_is_asked_on_the_terminal_without_echo() {
     let daemon = daemon();
@@ -141,7 +160,8 @@ async fn the_passphrase_of_a_key_is_asked_on_the_terminal_without_echo() {
     for (passphrase, expected) in
         [("open sesame", "restored cluster"), ("sesame", "passphrase is wrong"), ("", "passphrase is wrong")]
     {
-        let shown = tokio::task::block_in_place(|| restore_on_terminal(daemon.directory(), passphrase));
+        let line = "cluster restore backup --decrypt-with locked";
+        let shown = terminal::answer(&daemon, line, "passphrase for locked: ", &format!("{passphrase}\n"));
         assert!(shown.contains(expected) && !shown.contains("sesame"), "{shown}");
     }
 }

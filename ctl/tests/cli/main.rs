@@ -12,4 +12,5 @@ mod newer_specs;
 mod restore;
 mod settings;
 mod target;
+mod terminal;
 mod tour;

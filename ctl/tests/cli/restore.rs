@@ -97,7 +97,7 @@ fn a_file_that_age_has_encrypted_is_checked_before_any_host_is_asked() {
     let home = tempfile::tempdir().unwrap();
     let name = write_backup(&home.path().join("backup"));
     let encrypt = "ssh-keygen -q -t ed25519 -N '' -f key; age-keygen -o other
-        age -R key.pub -o backup.age backup; head -c -1 backup.age >short
+        age -R key.pub -o backup.age backup; head -c $(($(wc -c <backup.age) - 1)) backup.age >short
         echo '{}' | age -R key.pub -o state.age";
     shell(home.path(), encrypt);
     let is_read = format!("pass `--lost {name}`");

@@ -243,7 +243,7 @@ async fn value() -> anyhow::Result<Vec<u8>> {
         );
         let line = hidden_line("Value (one line, hidden): ").await.context("secret not set")?;
         return line.map(Vec::from).context(message!(
-            "secret not set: the value does not fit on one line"; hint: "read it from a file with `< FILE`"
+            "secret not set: the value has more than one line"; hint: "read it from a file with `< FILE`"
         ));
     }
     let read = read_at_most(io::stdin(), files::MAX_TEXT_MIB).context("cannot read the value from stdin")?;
