@@ -5,16 +5,16 @@ command -v buildah >/dev/null || {
     echo "buildah is missing on the builder; run \`relupctl setup\`" >&2
     exit 1
 }
-# Runs inside an image. A rebar3 that another OTP has compiled may not load, so this compiles it from its source. The
-# versions and checksums are those of the official Erlang images.
+# Runs inside an image. A rebar3 that another OTP has compiled may not load, so this compiles it from its source. Each
+# version is the newest that supports that OTP.
 cat >rebar3.sh <<'SCRIPT'
 export PATH=/usr/local/bin:/usr/bin:/bin
 command -v rebar3 >/dev/null && exit
 otp=$(erl -noshell -eval 'io:put_chars(erlang:system_info(otp_release)), halt().')
 case $otp in
 25) version=3.24.0 checksum=391b0eaa2825bb427fef1e55a0d166493059175f57a33b00346b84a20398216c ;;
-26) version=3.26.0 checksum=a151dc4a07805490e9f217a099e597ac9774814875f55da2c66545c333fdff64 ;;
-*) version=3.27.0 checksum=985cae6e957334cfa549190b9f5efb9185c184a18fc181c87b8dde096ba79f38 ;;
+26) version=3.27.2 checksum=f4256c8e50c1df4e2dd3a54bb0d3576d261fd12e25b04a5d82e37fa3669ec3c0 ;;
+*) version=3.28.1 checksum=6f2200d770da84ddd9fee1509d5a0530179e69d286e2ac2b5fa21fbf88ec6ba7 ;;
 esac
 echo "compiling rebar3 $version for OTP $otp"
 work=$(mktemp -d /tmp/rebar3.XXXXXX)

@@ -171,3 +171,41 @@ fn only_new_content_comes_back_and_the_copy_is_exact() {
     machines.shell(COPY, "echo edited >>twin; rm lib-2/large; touch stray");
     assert!(build("true") > 200_000);
 }
+
+/// Replaces Hex's tasks. It logs each login, and whether any argument list on the machine has its key.
+const HEX: &str = r##"
+defmodule Mix.Tasks.Hex.Organization do
+  use Mix.Task
+
+  def run(["auth", name, "--key", key]) do
+    lists = for path <- Path.wildcard("/proc/[0-9]*/cmdline"), {:ok, list} <- [File.read(path)], do: list
+    IO.puts("#{name} #{key} #{System.get_env("HEX_HOME")} #{Enum.any?(lists, &String.contains?(&1, key))}")
+    if name == "closed", do: Mix.raise("the key is not valid")
+  end
+end
+"##;
+
+#[test]
+fn the_builder_logs_in_to_each_hex_organization_without_showing_the_key() {
+    let machines = Machines::new();
+    let write = |name, text| std::fs::write(machines.0.path().join("laptop").join(name), text).unwrap();
+    write("hex.ex", HEX);
+    // Only the repositories of a lock file. With whole entries, the preamble would try to download Hex.
+    write("mix.lock", r#"["hexpm:acme", "hexpm:acme", "hexpm:closed", "hexpm"]"#);
+    write("mix.exs", r#"[{:e, organization: "other_team"}]"#);
+    machines.shell("laptop", "elixirc -o hex/ebin hex.ex");
+    let mut build = machines.command("laptop", PREAMBLE);
+    build.env("ERL_LIBS", machines.0.path().join("laptop/hex"));
+    let ran = build
+        .env("HEX_REPOS_KEY", "key-of-acme")
+        .env("HEX_OTHER_TEAM_KEY", "key-of-others")
+        .output()
+        .unwrap();
+    assert!(ran.status.success(), "{ran:?}");
+    assert_eq!(
+        String::from_utf8_lossy(&ran.stdout),
+        "acme key-of-acme /dev/shm/hex false\nclosed key-of-acme /dev/shm/hex false\n\
+         other_team key-of-others /dev/shm/hex false\n"
+    );
+    assert!(String::from_utf8_lossy(&ran.stderr).contains("organization closed; HEX_REPOS_KEY must be"));
+}
