@@ -19,6 +19,7 @@ use relupd_sys::clock::monotonic;
 use ring::digest::{SHA256, digest};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 const FIRST_POLL: Duration = Duration::from_secs(1);
@@ -88,18 +89,32 @@ impl Ca {
         Ok(Self { account: account.map_err(|error| setback(transport.last(), &error))?, transport })
     }
 
-    /// A CA exempts an order from its limits if it names the certificate that it `replaces`.
-    pub(super) async fn place(&self, domain: &str, replaces: Option<&Chain>) -> Result<Order, Setback> {
+    /// Places an order. A CA exempts it from its limits if it names the certificate that it `replaces`.
+    pub(super) async fn place(
+        &self,
+        domain: &str,
+        profile: Option<&str>,
+        replaces: Option<&Chain>,
+    ) -> Result<Order, Setback> {
         let names = [Identifier::Dns(domain.to_owned())];
+        if let Some(profile) = profile {
+            let offered = self.account.profiles().map(|offered| offered.name).collect();
+            check_profile(profile, &offered)
+                .map_err(|reason| Setback::new(SetbackKind::Interrupted, reason))?;
+        }
+        let new_order = || match profile {
+            Some(profile) => NewOrder::new(&names).profile(profile),
+            None => NewOrder::new(&names),
+        };
         if let Some(replaces) = replaces.and_then(identifier) {
-            match self.account.new_order(&NewOrder::new(&names).replaces(replaces)).await {
+            match self.account.new_order(&new_order().replaces(replaces)).await {
                 Ok(order) => return Ok(order),
                 Err(error) if self.is_transient() => return Err(self.setback(&error)),
                 // The CA does not support that, or does not accept it from this account.
                 Err(_) => {}
             }
         }
-        self.account.new_order(&NewOrder::new(&names)).await.map_err(|error| self.setback(&error))
+        self.account.new_order(&new_order()).await.map_err(|error| self.setback(&error))
     }
 
     pub(super) async fn resume(&self, url: &str) -> Result<Order, Setback> {
@@ -182,6 +197,22 @@ impl Ca {
     }
 }
 
+/// Fails unless the CA offers this profile. One that knows no profiles would ignore it, and issue another certificate.
+fn check_profile(profile: &str, offered: &BTreeSet<&str>) -> Result<(), Message> {
+    if offered.contains(profile) {
+        return Ok(());
+    }
+    let others = if offered.is_empty() {
+        "none".to_owned()
+    } else {
+        Vec::from_iter(offered.iter().copied()).join(", ")
+    };
+    Err(message!(
+        "the CA does not offer the profile {profile}; it offers {}", shortened(&others);
+        hint: "change or remove `profile` in [proxy.https]"
+    ))
+}
+
 /// Every host can answer already, because the answer depends only on the account.
 async fn accept_challenges(order: &mut Order) -> Result<(), Error> {
     let mut authorizations = order.authorizations();
@@ -257,6 +288,16 @@ fn shortened(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_profile_must_be_one_that_the_ca_offers() {
+        let offered = BTreeSet::from(["classic", "shortlived"]);
+        check_profile("shortlived", &offered).unwrap();
+        assert!(
+            check_profile("short", &offered).unwrap_err().text.ends_with("it offers classic, shortlived")
+        );
+        assert!(check_profile("short", &BTreeSet::new()).unwrap_err().text.ends_with("it offers none"));
+    }
 
     #[test]
     fn a_problem_in_a_successful_response_is_a_failed_validation() {

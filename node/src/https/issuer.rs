@@ -3,7 +3,7 @@
 use super::acme::{Ca, Setback, SetbackKind, thumbprint};
 use super::{pem, reachability};
 use crate::cluster::{Cluster, SecretKeeper};
-use rcgen::KeyPair;
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384};
 use relupd_core::https::schedule::{self, Advice};
 use relupd_core::https::{self, Domain, Duty};
 use relupd_core::ids::AppName;
@@ -67,11 +67,13 @@ impl Issuer {
         app: &App,
         domain: Option<&Domain<'_>>,
     ) -> Result<HttpsChange, Message> {
-        // The ACME client takes no other kind of account key, and every browser accepts it in a certificate.
-        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|error| causes(&error))?;
+        let domain = domain.and_then(|domain| Some((domain.name, domain.acme?)));
+        // Let's Encrypt asks for P-384 in certificates. The ACME client takes only P-256 for an account.
+        let algorithm = if domain.is_some() { &PKCS_ECDSA_P384_SHA384 } else { &PKCS_ECDSA_P256_SHA256 };
+        let pair = KeyPair::generate_for(algorithm).map_err(|error| causes(&error))?;
         let voters = self.cluster.raft_status().membership.voters.clone();
         let key = SecretKeeper::seal_https_key(state, app.name(), &pair.serialize_pem(), &voters)?;
-        Ok(match domain.and_then(|domain| Some((domain.name, domain.acme?))) {
+        Ok(match domain {
             Some((domain, acme)) => {
                 HttpsChange::Request { domain: domain.to_owned(), directory: acme.directory.clone(), key }
             }
@@ -121,14 +123,15 @@ impl Issuer {
 
     /// No challenge is accepted before the order is in the state, so two leaders cannot get two certificates.
     async fn obtain(&self, attempt: &mut Attempt<'_>, account: KeyId) -> Result<Chain, Setback> {
-        let Attempt { app, domain: Domain { name, issued, .. }, request } = attempt;
+        let Attempt { app, domain: Domain { name, issued, acme, .. }, request } = attempt;
         let (account, key) = (&self.key(app, account)?, &self.key(app, request.key)?);
         let ca = Ca::connect(&request.directory, account).await?;
         let order = match &request.order {
             Some(url) => ca.resume(url).await?,
             None => {
                 let replaces = issued.filter(|issued| issued.directory == request.directory);
-                let order = ca.place(name, replaces.map(|issued| &issued.certificate.chain)).await?;
+                let profile = acme.and_then(|acme| acme.profile.as_deref());
+                let order = ca.place(name, profile, replaces.map(|issued| &issued.certificate.chain)).await?;
                 let (url, warning) = (order.url().to_owned(), request.warning.clone());
                 let placed = HttpsChange::Order {
                     domain: (*name).to_owned(),

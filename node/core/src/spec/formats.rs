@@ -63,6 +63,10 @@ const KEYS: &[Key] = &[
         spec.proxy.as_ref().is_some_and(|proxy| !proxy.allow.is_empty())
     }),
     ("`proxy.password`", Change::PrivateSites.since(), |spec| spec.password_secret().is_some()),
+    ("`proxy.https.profile`", Format::OF_0_7, |spec| {
+        let https = spec.proxy.as_ref().and_then(|proxy| proxy.https.as_ref());
+        https.is_some_and(|https| https.profile.is_some())
+    }),
     ("`health.restart_after`", Change::Replacements.since(), |spec| spec.restart_after.is_some()),
     ("`service.memory_max`", Change::Limits.since(), |spec| spec.memory_max.is_some()),
     ("`health.min_healthy`", Change::MinHealthy.since(), |spec| spec.min_healthy.is_some()),
@@ -174,6 +178,10 @@ mod tests {
         (15, "health.min_healthy = 'majority'"),
         (15, "health = { restart_after = '60s', restart_stuck = true }"),
         (15, "upgrade.gates.peers = 'warn'"),
+        (
+            16,
+            "proxy = { ports = [4000], domains = ['a.org'], https = { accept_terms = true, profile = 'classic' } }",
+        ),
     ];
 
     fn spec(lines: &str) -> Option<AppSpec> {

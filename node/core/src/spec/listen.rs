@@ -119,6 +119,9 @@ pub fn is_wildcard(domain: &str) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acme {
     pub directory: String,
+    /// The kind of certificate to order, by the CA's name for it. Since format 16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub profile: Option<String>,
 }
 
 /// `restart = "overlap"`. Since format 11.

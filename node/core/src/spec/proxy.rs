@@ -98,8 +98,17 @@ fn https(proxy: &mut Section<'_, '_>) -> Option<Acme> {
             format_args!("expected an https URL without credentials, e.g. {LETS_ENCRYPT:?}"),
         );
     }
+    let profile = section.string("profile");
+    let is_name =
+        |name: &str| (1..=64).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic());
+    if profile.as_deref().is_some_and(|name| !is_name(name)) {
+        section.reject(
+            "profile",
+            format_args!("expected the name of one of the CA's profiles, e.g. \"tlsserver\""),
+        );
+    }
     section.finish();
-    if is_present { url.map(|url| Acme { directory: url.into() }) } else { None }
+    if is_present { url.map(|url| Acme { directory: url.into(), profile }) } else { None }
 }
 
 fn entries(

@@ -36,6 +36,7 @@ pub(super) async fn try_newer_formats(
     ensure!(format < Format::NEWEST, "the cluster already has the newest format");
     ctl.add_admin(&format!("early{}", rand::random::<u32>()), hosts.directory()).await?;
     reapply_shown_spec(hosts, &ctl).await?;
+    try_format_16(hosts, &ctl).await?;
     if format < Format::OF_0_6 {
         try_format_15(hosts, &ctl).await?;
     }
@@ -66,6 +67,11 @@ async fn reapply_shown_spec(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result
     let after: Value = ctl.json(&["app", "show", APP]).await?;
     ensure!(after["spec"] == before["spec"], "applying {} stored {}", before["spec"], after["spec"]);
     Ok(())
+}
+
+async fn try_format_16(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
+    let profile = "proxy = { ports = [4000], domains = ['a.org'], https = { accept_terms = true, profile = 'classic' } }";
+    expect_refused_keys(hosts, ctl, &[profile]).await
 }
 
 async fn try_format_15(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {

@@ -235,8 +235,9 @@ async fn serve_own_certificate(hosts: &ContainerHosts, ca: &TestCa, trust: &Trus
 }
 
 async fn expect_secret_keys(hosts: &ContainerHosts) -> anyhow::Result<()> {
-    // Every P-256 key in PKCS #8 starts with the second text.
-    let shows_key = |text: &str| text.contains("PRIVATE KEY") || text.contains("MIGHAgEAMBMGByqGSM49");
+    // In PKCS #8, every P-256 key starts with the second text, and every P-384 key with the third.
+    let signs = ["PRIVATE KEY", "MIGHAgEAMBMGByqGSM49", "MIG2AgEAMBAGByqGSM49"];
+    let shows_key = |text: &str| signs.iter().any(|sign| text.contains(sign));
     let ctl = hosts.ctl(0)?;
     for command in [&["status"][..], &["events"], &["app", "show", APP]] {
         let shown = ctl.run(&[&["--output", "json"], command].concat()).await?.stdout;
