@@ -176,6 +176,46 @@ fn only_a_changed_route_gives_its_action_another_conn() {
     }
 }
 
+/// Returns the places that a changed `assigns` of a route can reach, in a router with a function for each HTTP method.
+/// `prepare` is what a match returns to apply the `ASSIGNS`.
+fn places_of_changed_assigns(prepare: &str, old: &str, new: &str) -> Vec<Place> {
+    let clause = |pattern: &str, parameters: &str, action: &str, assigns: &str| {
+        format!(
+            "'__match_route_GET__'({pattern}) ->
+                {{#{{route => {action}, plug => pages, plug_opts => {action}, pipe_through => [], path_params => {parameters}}},
+                 {}, fun pipeline/1, {{pages, {action}}}}};",
+            prepare.replace("ASSIGNS", assigns)
+        )
+    };
+    let router = format!(
+        "'__routes__'() -> [].
+         call(Conn, _) ->
+             {{Route, Prepare, _, Dispatch}} = '__match_route__'(get, Conn),
+             'Elixir.Phoenix.Router':'__call__'(Conn, Route, Prepare, Dispatch).
+         pipeline(Conn) -> Conn.
+         '__match_route__'(get, Path) -> '__match_route_GET__'(Path).
+         {} {} '__match_route_GET__'(_) -> error.",
+        clause("[cart, Id]", "#{id => Id}", "buy", "#{rate => 19}"),
+        clause("[help]", "#{}", "help", "#{theme => light}"),
+    );
+    let pages = "action(Conn, _) -> Conn. buy(Conn, _) -> ets:insert(carts, {Conn}). help(Conn, _) -> Conn.
+        call(Conn, Action) -> ?MODULE:Action(Conn, []).";
+    let mut shop = Shop::with_edit(&[("router", &router), ("pages", pages)], old, new);
+    let phoenix = "'__call__'(Conn, _, _, {Plug, Option}) -> Plug:call(Conn, Option).";
+    shop.add_library("phoenix", "1.8.0", &[("Elixir.Phoenix.Router", phoenix)]);
+    places(shop.changes())
+}
+
+#[test]
+fn changed_assigns_reach_the_action_whether_phoenix_compiles_them_to_data_or_to_a_fun() {
+    let as_data = "{#{}, ASSIGNS}";
+    let as_fun = "fun(Conn, _) -> Conn#{assigns := maps:merge(map_get(assigns, Conn), ASSIGNS)} end";
+    for prepare in [as_data, as_fun] {
+        assert_eq!(places_of_changed_assigns(prepare, "19", "21"), [table("carts")], "{prepare}");
+    }
+    assert_eq!(places_of_changed_assigns(as_data, "light", "dark"), [], "only data shows the route");
+}
+
 #[test]
 fn the_plan_shows_the_line_that_accepts_what_no_vm_can_look_for() {
     let changes =
