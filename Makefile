@@ -31,9 +31,10 @@ clean-demo:
 	./target/debug/demo --stop
 
 # Installs relupctl, and the package that `relupctl setup` puts on hosts. PACKAGE names one that was built elsewhere.
+# BUILD_ON=root@HOST builds it on that Debian server.
 PREFIX ?= $(HOME)/.local
 install:
-	./deploy/install/from-clone.sh "$(patsubst ~/%,$(HOME)/%,$(PREFIX))" "$(patsubst ~/%,$(HOME)/%,$(PACKAGE))"
+	./deploy/install/from-clone.sh "$(patsubst ~/%,$(HOME)/%,$(PREFIX))" "$(patsubst ~/%,$(HOME)/%,$(PACKAGE))" "$(BUILD_ON)"
 
 # Builds target/deb/relupd_VERSION_ARCH.deb, and checks it with lintian if that is installed.
 # A script does this offline. cargo-deb would have to be fetched and built, and debhelper expects to build the sources.

@@ -1,22 +1,27 @@
 #!/bin/sh
-# from-clone.sh PREFIX [PACKAGE]: builds relupctl and the package, and puts them where the installer would.
+# from-clone.sh PREFIX [PACKAGE [SERVER]]: builds relupctl and the package, and puts them where the installer would.
+# With PACKAGE, it takes that package instead. With SERVER, it builds the package there.
 set -eu
 cd "$(dirname "$0")/../.."
 prefix=$1
 package=${2:-}
+server=${3:-}
 fail() {
     echo "error: $1" >&2
     exit 1
 }
 
 command -v "${CARGO:=cargo}" >/dev/null || fail "cargo is not installed; see https://rustup.rs"
-if [ -n "$package" ]; then
+if [ -n "$server" ]; then
+    [ -z "$package" ] || fail "pass either PACKAGE or BUILD_ON, not both"
+    package=$(./deploy/install/build-on.sh "$server")
+elif [ -n "$package" ]; then
     case ${package##*/} in "relupd_$(deploy/install/version.sh)"-*.deb) ;; *) fail "$package is not the package of this version" ;; esac
     [ -f "$package" ] || fail "$package does not exist"
 elif [ -e /etc/debian_version ]; then
     ./deploy/setup.sh package
 else
-    fail "only Debian and Ubuntu can build the package; run \`make deb\` on such a machine, then \`make install PACKAGE=FILE\` here"
+    fail "only Debian and Ubuntu can build the package; to build it on one of your servers, run \`make install BUILD_ON=root@HOST\`"
 fi
 mkdir -p "$prefix/bin" "$prefix/share/relupd"
 prefix=$(cd "$prefix" && pwd)
