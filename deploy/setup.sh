@@ -1,5 +1,5 @@
 #!/bin/sh
-# setup.sh [compiler|demo|test|integration|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz|sim-bugs|kernel|package]: installs what is missing on Debian for that purpose; the default is test.
+# setup.sh [compiler|demo|test|integration|test-all|compare|lint|dialyzer|newest-otp|images|arm64|fuzz|sim-bugs|kernel|package]: installs what is missing on Debian for that purpose; the default is test.
 # Does nothing where all of it is there. `compiler` installs only what cargo needs, so that the rest can be installed while it runs.
 #
 # Debian's rebar3 depends on all of Erlang, and so on GTK. It is a single file that needs a tenth of it, so its package is
@@ -31,7 +31,7 @@ purpose=${1:-test}
 is_for() { # is_for PURPOSE...
     case " $* " in *" $purpose "*) ;; *) return 1 ;; esac
 }
-is_for compiler demo test integration test-all compare lint dialyzer newest-otp arm64 fuzz sim-bugs kernel package || { echo "usage: $0 [compiler|demo|test|integration|test-all|compare|lint|dialyzer|newest-otp|arm64|fuzz|sim-bugs|kernel|package]" >&2; exit 2; }
+is_for compiler demo test integration test-all compare lint dialyzer newest-otp images arm64 fuzz sim-bugs kernel package || { echo "usage: $0 [compiler|demo|test|integration|test-all|compare|lint|dialyzer|newest-otp|images|arm64|fuzz|sim-bugs|kernel|package]" >&2; exit 2; }
 if ! is_for compiler lint fuzz sim-bugs package; then
     need erlc erlang-base
     need mix elixir
@@ -53,6 +53,11 @@ fi
 ! is_for fuzz || need escript erlang-base
 ! is_for fuzz test-all || need c++ g++
 ! is_for kernel || need qemu-system-x86_64 qemu-system-x86
+if is_for images; then
+    need curl curl
+    need jq jq
+    need skopeo skopeo
+fi
 if is_for sim-bugs; then
     need patch patch
     need rsync rsync

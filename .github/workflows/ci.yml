@@ -22,7 +22,7 @@ jobs:
       # The tests boot systemd hosts and mount loop devices.
       options: --privileged --init --volume /dev:/dev
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: ./.github/actions/prepare
       - run: .ci/run
         env:
@@ -38,8 +38,11 @@ jobs:
 
   # Finds Linux-only code in relupctl before a release does.
   macos:
-    runs-on: macos-15
-    timeout-minutes: 30
+    runs-on: macos-26
+    timeout-minutes: 45
     steps:
-      - uses: actions/checkout@v6
-      - run: cargo clippy --locked -p relupctl -- -D warnings
+      - uses: actions/checkout@v7
+      - run: cargo clippy --locked -p relupctl --all-targets -- -D warnings
+      - run: brew install age
+      # Tests of the daemon and of the scripts for servers are compiled only on Linux.
+      - run: cargo test --locked -p relupctl --no-fail-fast

@@ -18,7 +18,7 @@ jobs:
     outputs:
       names: ${{ steps.list.outputs.names }}
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - id: list
         env:
           SUITES: ${{ inputs.suites }}
@@ -42,7 +42,7 @@ jobs:
       image: rust:1.100-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           # The released versions are built from their commits.
           fetch-depth: 0

@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 5
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - if: github.ref_type == 'tag'
         run: ./deploy/install/version.sh "$GITHUB_REF_NAME"
 
@@ -26,7 +26,7 @@ jobs:
       image: rust:1.100-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           # The previous version is built from its commit.
           fetch-depth: 0
@@ -53,7 +53,7 @@ jobs:
     # The package must run on Debian 12.
     container: rust:1.100-bookworm
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: ./.github/actions/prepare
       - run: make dist
       - uses: actions/upload-artifact@v7
@@ -67,10 +67,10 @@ jobs:
       matrix:
         architecture: [aarch64, x86_64]
     # The program for Intel processors is cross-compiled, and started under Rosetta.
-    runs-on: macos-15
+    runs-on: macos-26
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - run: rustup target add ${{ matrix.architecture }}-apple-darwin
       - run: ./deploy/dist.sh
         env:
@@ -95,7 +95,7 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: actions/download-artifact@v8
         with:
           path: built

@@ -26,7 +26,7 @@ jobs:
       image: rust:1.100-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: ./.github/actions/prepare
       - run: make test-all SUITES=${{ matrix.name }}
       - uses: actions/upload-artifact@v7
@@ -41,7 +41,7 @@ jobs:
     # As for a release.
     container: rust:1.100-bookworm
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: ./.github/actions/prepare
       - run: make deb
       - uses: actions/upload-artifact@v7
@@ -51,12 +51,16 @@ jobs:
 
   # The runner itself is the host, so this job has Ubuntu's kernel, AppArmor, systemd, needrestart and HAProxy.
   ubuntu:
-    name: Ubuntu 24.04
+    name: ${{ matrix.runner }}
     needs: package
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-26.04]
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
       - uses: actions/download-artifact@v8
         with:
           name: package

@@ -27,7 +27,7 @@ database() {
     systemctl show --property=MainPID --value stand-in-database.service
 }
 
-NEEDRESTART_SUSPEND=1 apt-get -qq install --no-install-recommends curl elixir erlang-dev git needrestart openssh-server
+NEEDRESTART_SUSPEND=1 apt-get -qq install --no-install-recommends curl elixir erlang-dev git jq needrestart openssh-server
 systemctl start ssh.service
 [ -e ~/.ssh/id_ed25519 ] || ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519
 cat ~/.ssh/id_ed25519.pub >>~/.ssh/authorized_keys
@@ -85,6 +85,17 @@ wait
 expect_greeting Goodbye
 [ "$(sort -u "$work/statuses")" = 200 ] || fail "the restart lost requests: $(sort "$work/statuses" | uniq -c)"
 relupctl status
+
+# The builder unpacks an image in a user namespace, which AppArmor restricts on Ubuntu.
+image=$("$here/../images/newest.sh")
+printf '\n[build]\nimage = "%s"\n' "$(echo "$image" | tail -n 1)" >>relupd.app.toml
+sed -i 's/"Goodbye,/"Greetings,/' lib/greeting.ex
+git init -q
+relupctl setup --yes --builder root@127.0.0.1 --package "$package"
+git add .
+git -c user.name=Developer -c user.email=developer@example.com commit -qm 'Build in an image'
+relupctl deploy --yes
+expect_greeting Greetings
 
 # Otherwise the check after setup would pass without relupd's help.
 apt-get -qq install --reinstall --no-install-recommends hostname

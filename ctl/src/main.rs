@@ -7,11 +7,11 @@ mod connection;
 mod dashboard;
 mod error;
 mod files;
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod hints;
 mod hosts;
 mod identity;
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod interface;
 mod local;
 mod output;

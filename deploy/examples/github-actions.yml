@@ -15,12 +15,12 @@ jobs:
     # The release runs only on the processor that built it. For arm64 hosts, use ubuntu-24.04-arm.
     runs-on: ubuntu-latest
     # The release must be built on a system that is no newer than your hosts, so the tag names one: Debian 12.
-    container: hexpm/elixir:1.18.4-erlang-27.3.4-debian-bookworm-20250520-slim
+    container: hexpm/elixir:1.20.5-erlang-29.1.3-debian-bookworm-20261123-slim
     steps:
       # Without git, the checkout would have no history.
       - run: apt-get update && apt-get install -y --no-install-recommends build-essential ca-certificates curl git openssh-client
       - run: mix local.hex --force && mix local.rebar --force
-      - uses: actions/checkout@v6
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
       - name: Install relupctl

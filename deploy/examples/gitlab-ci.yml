@@ -1,7 +1,7 @@
 # Copy this into .gitlab-ci.yml. docs/guides/ci.md explains the variables; give SSH_KEY the type File.
 deploy:
   # The release must be built on a system that is no newer than your hosts, so the tag names one: Debian 12.
-  image: hexpm/elixir:1.18.4-erlang-27.3.4-debian-bookworm-20250520-slim
+  image: hexpm/elixir:1.20.5-erlang-29.1.3-debian-bookworm-20261123-slim
   rules:
     - if: $CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH
   resource_group: deploy

@@ -76,6 +76,9 @@ pub(crate) const STEPS: &[Step] = &[
     step("test-slow", SUITE, &["samples", "build"], No, Alone, nextest::slow),
     step("kernel", &[All], &["package"], Required, Busy, suites::kernel),
     step("arm64", &[All], &[], Required, Busy, suites::arm64),
+    // These need the internet. The workflow `upstream.yml` names them.
+    step("unmaintained", ON_DEMAND, &["linters"], No, Short, lints::unmaintained),
+    step("newest-otp", ON_DEMAND, PACKAGED, Required, Busy, hosts::newest_otp),
     // The weekly workflow names these.
     step("fault-matrix", ON_DEMAND, PACKAGED, Required, Busy, hosts::fault_matrix),
     step("long-walk", ON_DEMAND, PACKAGED, Required, Busy, hosts::long_walk),

@@ -170,7 +170,10 @@ fn prepare(arguments: &Arguments) -> anyhow::Result<()> {
         bail!("{why}");
     }
     arguments.image()?;
-    if matches!(arguments.scene, Scene::Builder { .. } | Scene::FirstSite(_) | Scene::Year(_)) {
+    if matches!(
+        arguments.scene,
+        Scene::Builder { .. } | Scene::FirstSite(_) | Scene::Year(_) | Scene::Toolchain(_)
+    ) {
         arguments.downloads()?;
     }
     let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -273,6 +276,10 @@ async fn play(
             let system = (arguments.host_suite()?, &arguments.downloads()?);
             report
                 .extend(Box::pin(first_site::year::play(hosts, image, system, project, Show::Stdout)).await?);
+        }
+        Scene::Toolchain(project) => {
+            let system = (arguments.host_suite()?, &arguments.downloads()?);
+            Box::pin(first_site::toolchain::play(hosts, system, project, Show::Stdout)).await?;
         }
         Scene::Rotation => {
             report.extend(rotation::play(hosts, &arguments.choirs().await?, Show::Stdout).await?)

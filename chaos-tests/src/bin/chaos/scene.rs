@@ -44,6 +44,8 @@ pub(crate) enum Scene {
     FirstSite(OwnProject),
     /// Replace, reinstall, move and add hosts again, rotate keys, and remove an app, with visitors; on four hosts
     Year(OwnProject),
+    /// Run `init`, a deploy, a hot deploy and a rollback with the toolchain in `--elixir`; on three hosts
+    Toolchain(OwnProject),
     /// Rotate the CA under load and through faults, replace it after a compromise, and outlive all certificates; on five hosts
     Rotation,
     /// Run both phases of the Ansible role, each of them twice

@@ -77,7 +77,8 @@ async fn request_with(password: &str, node: u8, domain: &str, path: &str) -> any
     // The spec trusts this client's address, as that of a load balancer that terminates TLS.
     let client = crate::support::http_client().local_address(address(8, 0).ip());
     let client = client.redirect(Policy::none()).build()?;
-    let request = client.get(format!("http://{}{path}", address(node, 18070))).basic_auth("guest", Some(password));
+    let request =
+        client.get(format!("http://{}{path}", address(node, 18070))).basic_auth("guest", Some(password));
     Ok(request.header("host", domain).header("x-forwarded-proto", "https").send().await?)
 }
 

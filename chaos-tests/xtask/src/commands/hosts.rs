@@ -53,6 +53,17 @@ pub(crate) fn year(job: &mut Job<'_>) -> anyhow::Result<()> {
     play(job, "4 year")
 }
 
+/// Plays the scene `toolchain` with the Hex team's newest image of each series of OTP.
+pub(crate) fn newest_otp(job: &mut Job<'_>) -> anyhow::Result<()> {
+    const TOOLCHAIN: &str = "target/newest-otp";
+    job.install("images")?;
+    let images = job.output(&mut job.command("chaos-tests/images/newest.sh"))?;
+    chaos::each(job, images.lines(), |job, image| {
+        job.run(&format!("chaos-tests/images/unpack.sh {image} {TOOLCHAIN}"))?;
+        play(job, &format!("3 toolchain --elixir {TOOLCHAIN}")).with_context(|| image.to_owned())
+    })
+}
+
 pub(crate) fn distribution(job: &mut Job<'_>) -> anyhow::Result<()> {
     play_all_or_one(job, &["3 distribution", "3 distribution --ipv6"])
 }

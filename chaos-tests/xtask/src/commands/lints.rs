@@ -137,11 +137,21 @@ pub(crate) fn dependencies(job: &mut Job<'_>) -> anyhow::Result<()> {
     job.run("cargo deny --all-features check licenses bans sources")
 }
 
-/// Not every machine can reach the database.
+/// Fails on a vulnerability. A crate that has become unmaintained only warns, because it must not block a release.
 pub(crate) fn advisories(job: &mut Job<'_>) -> anyhow::Result<()> {
+    check_advisories(job, "--warn unmaintained")
+}
+
+/// Fails on any advisory that `deny.toml` does not ignore, and on an entry there that no longer applies.
+pub(crate) fn unmaintained(job: &mut Job<'_>) -> anyhow::Result<()> {
+    check_advisories(job, "--deny advisory-not-detected")
+}
+
+/// Not every machine can reach the database.
+fn check_advisories(job: &mut Job<'_>, levels: &str) -> anyhow::Result<()> {
     let mut probe = job.command(&format!("timeout 60 git ls-remote {ADVISORIES} HEAD"));
     if job.exit_code(probe.env("GIT_TERMINAL_PROMPT", "0"))? == 0 {
-        return job.run("cargo deny --all-features check advisories");
+        return job.run(&format!("cargo deny --all-features check {levels} advisories"));
     }
     if env::var("REQUIRE_ADVISORIES").is_ok_and(|value| value == "true") {
         bail!("cannot reach {ADVISORIES}, and REQUIRE_ADVISORIES is true");
@@ -149,12 +159,13 @@ pub(crate) fn advisories(job: &mut Job<'_>) -> anyhow::Result<()> {
     job.skip("advisories", "their database is not reachable")
 }
 
-/// Type-checks relupctl for macOS.
+/// Type-checks relupctl and its tests for macOS.
 pub(crate) fn macos(job: &mut Job<'_>) -> anyhow::Result<()> {
     const TARGET: &str = "aarch64-apple-darwin";
     job.run(&format!("rustup target add {TARGET}"))?;
-    let mut check =
-        job.command(&format!("cargo check --locked -p relupctl --target {TARGET} --target-dir target/macos"));
+    let mut check = job.command(&format!(
+        "cargo check --locked -p relupctl --all-targets --target {TARGET} --target-dir target/macos"
+    ));
     // Nothing is linked, so the C code of dependencies need not be compiled.
     check.env("CC_aarch64_apple_darwin", "true").env("AR_aarch64_apple_darwin", "true");
     job.execute(&mut check)

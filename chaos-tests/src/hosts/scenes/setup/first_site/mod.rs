@@ -5,6 +5,7 @@ mod bad_days;
 mod first_deploy;
 mod growth;
 mod project;
+pub mod toolchain;
 mod user;
 mod world;
 pub mod year;

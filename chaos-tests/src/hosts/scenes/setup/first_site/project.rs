@@ -19,6 +19,12 @@ proxy.failover = true
 health.check = [{ http = "http://127.0.0.1:{{app.port}}/" }]
 upgrade = { restart = "overlap", bake = "0s", canary_bake = "0s" }"#;
 
+/// Erlang's scripts contain the directory that it was installed in.
+const RELOCATE: &str = "[ ! -d usr/local/lib/erlang ] || (cd usr/local/lib/erlang && ./Install -cross -minimal /usr/local/lib/erlang)";
+
+const OTP_VERSION: &str =
+    r#"cat "$(erl -noshell -eval 'io:put_chars(code:root_dir()), halt().')"/releases/*/OTP_VERSION"#;
+
 #[derive(Clone, Debug, clap::Args)]
 pub struct OwnProject {
     /// Deploy this git repository instead of the sample; it must contain its dependencies
@@ -27,7 +33,7 @@ pub struct OwnProject {
     /// Words on the project's front page, which the scene changes
     #[arg(long, value_name = "WORDS", default_value = "Good morning")]
     pub(super) text: String,
-    /// Use the Elixir that was built in this directory, on the laptop and in the image
+    /// Use the Elixir that is installed in this directory, with its Erlang if it has one, on the laptop and in the image
     #[arg(long, value_name = "DIRECTORY")]
     elixir: Option<PathBuf>,
 }
@@ -88,14 +94,17 @@ impl OwnProject {
         suite: Suite,
         downloads: &Downloads,
     ) -> anyhow::Result<String> {
-        let [mut elixir, otp] = downloads.versions()?;
+        let [mut elixir, mut otp] = downloads.versions()?;
         let mut layer = String::new();
         if let Some(directory) = &self.elixir {
             let directory = directory.canonicalize()?.display().to_string();
-            layer = format!("mkdir -p usr/local; cp -r '{directory}/bin' '{directory}/lib' usr/local");
+            layer = format!(
+                "mkdir -p usr/local; cp -r '{directory}/bin' '{directory}/lib' usr/local\n{RELOCATE}"
+            );
             elixir = user
                 .shell(&format!("ln -s '{directory}'/bin/* ~/.local/bin; elixir --short-version"))
                 .await?;
+            otp = user.shell(OTP_VERSION).await?;
         }
         let toolchain = format!("{elixir}-erlang-{otp}");
         let tag = format!("{toolchain}-debian-{}-20260101-slim", suite.name());
