@@ -2,10 +2,12 @@
 
 use crate::{config, launcher};
 use clap::{Parser, Subcommand};
+use relupd_core::duration;
 use relupd_core::format::Format;
 use relupd_core::ids::AppName;
 use std::path::PathBuf;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 #[derive(Parser)]
 #[command(name = "relupd", version, long_version = LONG_VERSION.as_str(), about = "Daemon that deploys and hot-upgrades Erlang and Elixir releases on your servers")]
@@ -44,11 +46,11 @@ pub enum Command {
     /// Take this host's proxy out of service until it restarts. relupd-shutdown.service runs this
     DrainProxy {
         /// How long to keep serving after the health URL starts to fail
-        #[arg(long, value_name = "DURATION")]
-        notice: humantime::Duration,
+        #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+        notice: Duration,
         /// How long to wait for open requests after that
-        #[arg(long, value_name = "DURATION")]
-        grace: humantime::Duration,
+        #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+        grace: Duration,
     },
     /// Install the requested relupd package, and roll back if the new daemon is unhealthy. relupd-upgrade.service runs
     /// this as root

@@ -28,7 +28,7 @@ fn main() -> ExitCode {
         Some(Command::Launcher(command)) => command.run(),
         Some(Command::Redirect { app }) => redirect::run(&app).map_err(Into::into),
         Some(Command::ApplyLimits { app }) => limits::apply::run(&app).map_err(Into::into),
-        Some(Command::DrainProxy { notice, grace }) => drain_proxy(notice.into(), grace.into()),
+        Some(Command::DrainProxy { notice, grace }) => drain_proxy(notice, grace),
         Some(Command::InstallPackage) => install_package(&arguments),
         Some(Command::Manual { directory }) => write_manual(&directory),
         None => run_daemon(arguments),

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use prost_types::Timestamp as WireTime;
+use relupd_core::duration;
 use relupd_core::state::release::Commit;
 use relupd_core::words;
 use relupd_proto::api::v1;
@@ -79,7 +80,7 @@ pub(crate) fn took(from: Option<&WireTime>, until: Option<&WireTime>, now: Times
 pub(crate) fn span(duration: Duration) -> String {
     let seconds = duration.as_secs();
     let shown = if seconds < 3_600 { seconds } else { seconds - seconds % 60 };
-    humantime::format_duration(Duration::from_secs(shown)).to_string()
+    duration::format(Duration::from_secs(shown)).to_string()
 }
 
 pub(crate) fn millis(millis: u64) -> String {

@@ -13,6 +13,7 @@ use crate::local::Local;
 use crate::output::OutputFormat;
 use crate::project::{LOCAL, Project, Selected};
 use clap::Args;
+use relupd_core::duration;
 use relupd_core::{bail, ensure};
 use selectors::Selectors;
 use std::path::PathBuf;
@@ -28,7 +29,7 @@ pub(crate) struct Global {
     #[arg(long, short, global = true)]
     pub(crate) verbose: bool,
     /// How long to wait, e.g. 30s or 10m [default: 30s for most commands; no limit while watching]
-    #[arg(long, global = true, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, global = true, value_name = "DURATION", value_parser = duration::parse)]
     pub(crate) timeout: Option<Duration>,
     /// Spec of the app to work on [default: the project's relupd.app.toml]
     #[arg(long, global = true, value_name = "FILE")]

@@ -2,6 +2,7 @@
 
 use crate::output::human;
 use jiff::{Timestamp, ZonedDateTime, civil};
+use relupd_core::duration;
 
 pub(crate) fn since_now(text: &str) -> Result<Timestamp, String> {
     since(text, &human::now().to_zoned_datetime(jiff::tz::TimeZone::system()))
@@ -12,7 +13,7 @@ fn since(text: &str, now: &ZonedDateTime) -> Result<Timestamp, String> {
     let in_zone = |time: civil::DateTime| {
         time.to_zoned_datetime(now.time_zone().clone()).ok().map(|time| time.timestamp())
     };
-    let since = if let Ok(age) = humantime::parse_duration(text) {
+    let since = if let Ok(age) = duration::parse(text) {
         Some(now.timestamp().checked_sub(age).unwrap_or(Timestamp::UNIX_EPOCH))
     } else if let Ok(time) = text.parse::<Timestamp>() {
         Some(time)

@@ -8,6 +8,7 @@ pub mod agent;
 pub mod checks;
 pub mod clock;
 pub mod driver;
+pub mod duration;
 pub mod failover;
 pub mod format;
 pub mod frozen_text;

@@ -1,6 +1,7 @@
 //! Consensus errors. Each states what is known about the effect, and what to do next.
 
 use crate::machine::MachineError;
+use relupd_core::duration;
 use relupd_core::ids::{ClusterId, NodeId, RaftId};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -50,7 +51,7 @@ pub enum MemberError {
 #[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 pub enum ProposeError {
     /// No leader accepted it. It was not applied and never will be.
-    #[error("no quorum: no leader accepted the proposal within {}, so nothing was changed", humantime::format_duration(*after))]
+    #[error("no quorum: no leader accepted the proposal within {}, so nothing was changed", duration::format(*after))]
     #[diagnostic(help("run `relupctl cluster status` to see which voters are reachable"))]
     NoQuorum { after: Duration },
     /// A leader may have accepted it before contact was lost. Retrying is safe, because entries carry ids.
@@ -66,7 +67,7 @@ pub enum ProposeError {
 
 #[derive(Debug, thiserror::Error, miette::Diagnostic, PartialEq, Eq)]
 pub enum ReadError {
-    #[error("no quorum: no leader confirmed the read within {}", humantime::format_duration(*after))]
+    #[error("no quorum: no leader confirmed the read within {}", duration::format(*after))]
     #[diagnostic(help("run `relupctl cluster status` to see which voters are reachable"))]
     NoQuorum { after: Duration },
     #[error("this daemon is shutting down")]
@@ -78,7 +79,7 @@ pub enum ReadError {
 pub enum TransferError {
     #[error("cannot transfer leadership to raft id {to}: {reason}")]
     Refused { to: RaftId, reason: String },
-    #[error("raft id {to} did not take over within {}, so the leader is unchanged", humantime::format_duration(*after))]
+    #[error("raft id {to} did not take over within {}, so the leader is unchanged", duration::format(*after))]
     NotTakenOver { to: RaftId, after: Duration },
     #[error("this daemon is shutting down")]
     #[diagnostic(help("try another node"))]

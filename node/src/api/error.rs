@@ -4,6 +4,7 @@ use super::control::ControlError;
 use crate::cluster::signer::IssueError;
 use crate::releases::RequestError;
 use crate::store::StoreError;
+use relupd_core::duration;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::node::Role;
@@ -103,8 +104,7 @@ pub(crate) fn from_control(error: &ControlError, node: &str, state: Option<&Clus
 
 impl From<ProposeError> for ControlError {
     fn from(error: ProposeError) -> Self {
-        let waited =
-            |after| format!("no leader accepted the command within {}", humantime::format_duration(after));
+        let waited = |after| format!("no leader accepted the command within {}", duration::format(after));
         match error {
             ProposeError::NoQuorum { after } => Self::NoQuorum(waited(after)),
             ProposeError::Unknown => Self::NoQuorum(
@@ -117,8 +117,7 @@ impl From<ProposeError> for ControlError {
 
 impl From<ReadError> for ControlError {
     fn from(error: ReadError) -> Self {
-        let waited =
-            |after| format!("no leader confirmed the state within {}", humantime::format_duration(after));
+        let waited = |after| format!("no leader confirmed the state within {}", duration::format(after));
         match error {
             ReadError::NoQuorum { after } => Self::NoQuorum(waited(after)),
             ReadError::Stopped => Self::Unavailable(Message::of(&error)),

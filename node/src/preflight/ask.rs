@@ -2,6 +2,7 @@
 
 use async_trait::async_trait;
 use relupd_core::driver::{Method, PlannedCheck};
+use relupd_core::duration;
 use relupd_core::ids::{AppName, NodeId, PlanId, ReleaseVersion, SettingsId};
 use relupd_core::state::release::ReleaseId;
 use relupd_core::{Message, message};
@@ -121,5 +122,5 @@ pub async fn ask_all(
 }
 
 fn text(duration: Duration) -> impl std::fmt::Display {
-    humantime::format_duration(duration)
+    duration::format(duration)
 }

@@ -4,6 +4,7 @@ use super::order::{PackageOrder, Progress};
 use super::{DaemonReport, Upgrades};
 use async_trait::async_trait;
 use prost::Message as _;
+use relupd_core::duration;
 use relupd_core::ids::NodeId;
 use relupd_core::{Message, message};
 use relupd_net::peers::{Peers, answer_each};
@@ -38,7 +39,7 @@ impl UpgradeClient {
     pub async fn report(&self, node: NodeId) -> Result<DaemonReport, Message> {
         let asked = Asked::Report(v1::ReportWanted {});
         let answered = tokio::time::timeout(REPORT_TIMEOUT, self.ask(node, asked, REPORT_TIMEOUT));
-        let late = |_| message!("no response within {}", humantime::format_duration(REPORT_TIMEOUT));
+        let late = |_| message!("no response within {}", duration::format(REPORT_TIMEOUT));
         match answered.await.map_err(late)?? {
             Outcome::Report(report) => Ok(from_wire(report)),
             Outcome::Taken(_) | Outcome::Refused(_) => Err(UNEXPECTED.into()),

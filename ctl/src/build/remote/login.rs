@@ -5,6 +5,7 @@ use crate::build::step::Step;
 use crate::error::Context as _;
 use crate::ssh::{self, Host, Prompts};
 use anyhow::anyhow;
+use relupd_core::duration;
 use std::process::{Output, Stdio};
 use std::time::Duration;
 use tokio::process::Command;
@@ -25,8 +26,7 @@ impl<'a> Login<'a> {
         timeout: Option<Duration>,
     ) -> anyhow::Result<(Self, Output)> {
         let (limit, mut login) = (timeout.unwrap_or(ANSWER_TIMEOUT), Self { host, prompts: Prompts::Never });
-        let silent =
-            |_| anyhow!("the build host {host} did not answer in {}", humantime::format_duration(limit));
+        let silent = |_| anyhow!("the build host {host} did not answer in {}", duration::format(limit));
         let mut ran = tokio::time::timeout(limit, login.output(remote, input)).await.map_err(silent)??;
         if !ran.status.success() && ssh::can_ask(&String::from_utf8_lossy(&ran.stderr)) {
             step.hide();

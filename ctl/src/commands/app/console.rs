@@ -5,6 +5,7 @@ use crate::error::Context as _;
 use crate::error::exit::ServerError;
 use crate::output::{OutputFormat, with_colours};
 use crate::prompt::terminal::{Terminal, Typed};
+use relupd_core::duration;
 use relupd_core::ensure;
 use relupd_proto::api::v1;
 use relupd_proto::api::v1::console_request::Action;
@@ -37,7 +38,7 @@ pub(crate) struct Arguments {
     #[arg(long)]
     vi: bool,
     /// Close the console after it has been idle this long, at most 12h
-    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "30m", value_parser = duration::parse)]
     idle: Duration,
 }
 

@@ -18,6 +18,7 @@ use crate::prompt::confirm::confirmed;
 use crate::scope::{Scope, time_limit};
 use crate::view::cluster::cluster_text;
 use clap::Subcommand;
+use relupd_core::duration;
 use relupd_core::ids::Digest;
 use relupd_core::{ensure, message};
 use relupd_proto::api::v1;
@@ -49,7 +50,7 @@ pub(crate) enum Command {
     #[command(after_long_help = "Example:\n  relupctl cluster token --ttl 10m")]
     Token {
         /// How long the token is valid, at most 7 days
-        #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = humantime::parse_duration)]
+        #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration::parse)]
         ttl: Duration,
     },
     /// Join this host to a cluster

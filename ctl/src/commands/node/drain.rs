@@ -8,6 +8,7 @@ use crate::prompt::confirm::{confirm_if_interactive, confirm_quorum_loss, is_int
 use crate::scope::time_limit;
 use crate::view::node::drained_text;
 use clap::Args;
+use relupd_core::duration;
 use relupd_proto::api::v1;
 use relupd_proto::downtime::Downtime;
 use std::io::{self, IsTerminal as _};
@@ -18,7 +19,7 @@ pub(crate) struct DrainArgs {
     /// Name or ID of the node
     node: String,
     /// Undrain automatically after this long, e.g. 2h [default: wait for `relupctl node undrain`]
-    #[arg(long = "for", value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long = "for", value_name = "DURATION", value_parser = duration::parse)]
     lasts: Option<Duration>,
     /// Keep the apps running, and start them when the host boots
     #[arg(long)]

@@ -2,6 +2,7 @@
 
 use crate::connection::{Session, answer, present};
 use crate::output::human;
+use relupd_core::duration;
 use relupd_core::ensure;
 use relupd_core::format::Change;
 use relupd_proto::api::v1;
@@ -13,7 +14,7 @@ pub(crate) struct LimitArgs {
     #[arg(long = "app", value_name = "APP")]
     pub(super) apps: Vec<String>,
     /// Let the key expire after this time, such as 30d, without renewal
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(super) expires_in: Option<Duration>,
 }
 

@@ -20,6 +20,7 @@ use super::upgrade::{
 use super::window::Window;
 use crate::chain;
 use crate::checks::{CheckId, CheckPolicy};
+use crate::duration;
 use crate::ids::{AppName, ReleaseName};
 use crate::toml_reader::{self, NOT_NEGATIVE, POSITIVE, Problem, Section};
 use relupd_release::elf::HARDENING_CHECKS;
@@ -267,7 +268,7 @@ fn restart_after(section: &mut Section<'_, '_>, policy: &HealthPolicy) -> Option
             "restart_after",
             format_args!(
                 "must be at least {}, so that the other hosts notice a failure that they share",
-                humantime::format_duration(shortest)
+                duration::format(shortest)
             ),
         );
     }
@@ -442,7 +443,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
             format_args!(
                 "must be at most {}, so that the restart fits in the hold and in `progress_deadline`; for longer \
                  requests, use `restart = \"overlap\"`",
-                humantime::format_duration(time_for_restart / 2)
+                duration::format(time_for_restart / 2)
             ),
         );
     }

@@ -7,6 +7,7 @@ use super::listen::{Listen, Proxy};
 use super::min_healthy::MinHealthy;
 use super::programs::{Hooks, Task};
 use super::upgrade::{Orphan, UpgradePolicy};
+use crate::duration;
 use crate::format::{Change, Format};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -103,6 +104,9 @@ fn proxy(proxy: &Proxy, [a, b]: [u16; 2]) -> Table {
         let mut https = Table::new();
         set(&mut https, "accept_terms", true);
         set(&mut https, "directory", acme.directory.as_str());
+        if let Some(profile) = &acme.profile {
+            set(&mut https, "profile", profile.as_str());
+        }
         set(&mut table, "https", https);
     }
     // Older versions of relupctl parse this text, so these keys appear only if the spec uses them.
@@ -282,7 +286,7 @@ fn set_list(table: &mut Table, key: &str, items: impl IntoIterator<Item = impl I
 }
 
 fn duration(duration: Duration) -> String {
-    humantime::format_duration(duration).to_string()
+    duration::format(duration).to_string()
 }
 
 fn texts(map: &BTreeMap<String, String>) -> Value {

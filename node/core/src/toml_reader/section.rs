@@ -2,6 +2,7 @@
 //! finds the remaining errors.
 
 use super::problems::Problems;
+use crate::duration;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::{Range, RangeInclusive};
@@ -118,14 +119,14 @@ impl<'t, 'p> Section<'t, 'p> {
                 return self.wrong_type(key, expected, &other).unwrap_or(default);
             }
         };
-        match humantime::parse_duration(&text) {
+        match duration::parse(&text) {
             Ok(duration) if allowed.contains(&duration) => return duration,
             Ok(_) => self.reject(
                 key,
                 format_args!(
                     "{text:?} is out of range: it must be from {} to {}",
-                    humantime::format_duration(*allowed.start()),
-                    humantime::format_duration(*allowed.end())
+                    duration::format(*allowed.start()),
+                    duration::format(*allowed.end())
                 ),
             ),
             Err(_) => self.reject(

@@ -1,6 +1,7 @@
 //! Describes what the gates found.
 
 use super::names::whole_seconds;
+use crate::duration;
 use crate::spec::Signal;
 use crate::state::finding::{Caveat, Finding, Measure, NewCrash, Outage, QueryResult, WorseRate};
 
@@ -84,14 +85,14 @@ fn worse_rate(
         Signal::Crashes => "more crashes".to_owned(),
         Signal::Errors => "more errors logged".to_owned(),
         Signal::ServerErrors => "more 5xx responses".to_owned(),
-        Signal::Latency => format!("more requests slower than {}", humantime::format_duration(*slower_than)),
+        Signal::Latency => format!("more requests slower than {}", duration::format(*slower_than)),
         Signal::Memory => "memory is growing".to_owned(),
     };
     let before = before.iter().map(|before| format!("{} before", amount(before)));
     let elsewhere = elsewhere.iter().map(|elsewhere| format!("{} on {}", amount(elsewhere), listed(peers)));
     let (now, references) = (amount(now), before.chain(elsewhere).collect::<Vec<_>>().join(", "));
     let got = match signal {
-        Signal::Latency => format!("no response within {}", humantime::format_duration(*slower_than)),
+        Signal::Latency => format!("no response within {}", duration::format(*slower_than)),
         _ => "a 5xx response".to_owned(),
     };
     match outage {

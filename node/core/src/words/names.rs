@@ -1,5 +1,6 @@
 //! How nodes, lists and durations appear in a sentence.
 
+use crate::duration;
 use crate::ids::NodeId;
 use std::fmt::Display;
 use std::time::Duration;
@@ -27,5 +28,5 @@ pub(crate) fn list(names: &dyn Names, nodes: &[NodeId]) -> String {
 /// Formats a duration, rounded down to whole seconds.
 #[must_use]
 pub fn whole_seconds(duration: Duration) -> impl Display {
-    humantime::format_duration(Duration::from_secs(duration.as_secs()))
+    duration::format(Duration::from_secs(duration.as_secs()))
 }

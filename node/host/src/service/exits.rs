@@ -1,5 +1,6 @@
 //! Collects how an app's processes end, and tells crashes from relupd's own stops.
 
+use relupd_core::duration;
 use relupd_core::instance::Exit;
 use relupd_core::{Message, message};
 use std::collections::BTreeMap;
@@ -58,7 +59,7 @@ impl Exits {
     pub(super) fn killed_after(&self, grace: Duration) {
         if !grace.is_zero() {
             self.forced(&message!(
-                "the instance was killed, because it did not stop within {}", humantime::format_duration(grace);
+                "the instance was killed, because it did not stop within {}", duration::format(grace);
                 hint: "to wait longer, raise `service.stop_grace`"
             ));
         }

@@ -8,6 +8,7 @@ use crate::variables::START_VARIABLES;
 use futures::FutureExt as _;
 use futures::future::FusedFuture as _;
 use relupd_core::Message;
+use relupd_core::duration;
 use relupd_core::ids::Digest;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,7 +112,7 @@ pub enum JobError {
     Start { program: PathBuf, error: io::Error },
     #[error("it exited with {status}: {output}")]
     Ended { status: String, output: String },
-    #[error("it timed out after {}", humantime::format_duration(*after))]
+    #[error("it timed out after {}", duration::format(*after))]
     TimedOut { after: Duration },
     /// The job started, and may still be running.
     #[error("its result is unknown: {0}")]

@@ -34,6 +34,7 @@ use pending_reads::Reads;
 use proposals::Proposals;
 use raft::eraftpb::{ConfState, EntryType, Message};
 use raft::{Config, RawNode, ReadOnlyOption, StateRole};
+use relupd_core::duration;
 use relupd_core::ids::RaftId;
 use relupd_net::transport::FailureLog;
 use relupd_sys::clock::Monotonic;
@@ -329,7 +330,7 @@ impl<S: StateMachine> RaftMember<S> {
         } else if self.leaderless.failed((), "no leader", now) {
             tracing::warn!(
                 "no raft leader for {}: this node cannot reach the voters, or they have no quorum; hint: run `relupctl cluster status`",
-                humantime::format_duration(LONG_WITHOUT_LEADER)
+                duration::format(LONG_WITHOUT_LEADER)
             );
         }
     }

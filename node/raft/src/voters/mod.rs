@@ -6,6 +6,7 @@
 
 use crate::membership::{MembershipChange, RaftMembership};
 use crate::status::MemberStatus;
+use relupd_core::duration;
 use relupd_core::ids::RaftId;
 use relupd_sys::clock::Monotonic;
 use std::cmp::Reverse;
@@ -117,8 +118,8 @@ impl fmt::Display for VoterWait {
             Self::VoterSilent { voter, silent_for, replace_after } => write!(
                 f,
                 "voter {voter} has been silent for {} and will be replaced after {}",
-                humantime::format_duration(Duration::from_secs(silent_for.as_secs())),
-                humantime::format_duration(*replace_after)
+                duration::format(Duration::from_secs(silent_for.as_secs())),
+                duration::format(*replace_after)
             ),
             Self::NoSubstitute { voter } => {
                 write!(f, "no learner can replace lost voter {voter} until a node is added")

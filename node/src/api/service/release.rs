@@ -8,6 +8,7 @@ use crate::releases::RequestError;
 use crate::releases::availability::Availability;
 use crate::releases::relup::MadeRelup;
 use bytes::{Bytes, BytesMut};
+use relupd_core::duration;
 use relupd_core::format::Change;
 use relupd_core::ids::Digest;
 use relupd_core::message;
@@ -342,7 +343,7 @@ async fn next_part(
     match tokio::time::timeout(UPLOAD_IDLE_TIMEOUT, parts.message()).await {
         Ok(part) => part,
         Err(_) => Err(unavailable(message!(
-            "no data received for {}", humantime::format_duration(UPLOAD_IDLE_TIMEOUT);
+            "no data received for {}", duration::format(UPLOAD_IDLE_TIMEOUT);
             hint: "push again to resume the upload"
         ))),
     }

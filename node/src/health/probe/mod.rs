@@ -3,6 +3,7 @@
 use crate::http_client;
 use regex::Regex;
 use relupd_core::driver::DriverError;
+use relupd_core::duration;
 use relupd_core::slots::Slot;
 use relupd_core::spec::{HealthCheck, ListenBy, Listening, Probe, SOCKET_VARIABLE, is_https};
 use relupd_core::{Message, causes};
@@ -127,7 +128,7 @@ fn lacks_resources(error: &(dyn Error + 'static)) -> bool {
 /// What happened instead of the expected response.
 #[derive(Debug, thiserror::Error, miette::Diagnostic)]
 enum Mismatch {
-    #[error("no response within {}", humantime::format_duration(*.0))]
+    #[error("no response within {}", duration::format(*.0))]
     NoAnswer(Duration),
     #[error("{0}")]
     NoConnection(io::Error),

@@ -4,6 +4,7 @@
 
 use super::about::About;
 use crate::driver::RollbackStrategy;
+use crate::duration;
 use crate::format::FactOrText;
 use crate::state::actor::Actor;
 use crate::state::app::Order;
@@ -231,6 +232,6 @@ fn said<F>(told: &FactOrText<F>) -> &str {
     }
 }
 
-fn whole_seconds(duration: Duration) -> humantime::FormattedDuration {
-    humantime::format_duration(Duration::from_secs(duration.as_secs()))
+fn whole_seconds(duration: Duration) -> String {
+    duration::format(Duration::from_secs(duration.as_secs()))
 }

@@ -5,6 +5,7 @@ use super::transcript::Transcript;
 use crate::settings::raise_format;
 use crate::world::{World, app, node, spec, version};
 use relupd_core::clock::Monotonic;
+use relupd_core::duration;
 use relupd_core::format::{Change, Format};
 use relupd_core::rollout::arrange::Skips;
 use relupd_core::rollout::plan::{self, Draft, Goal};
@@ -119,7 +120,7 @@ impl Player {
             ["run"] => self.run_until(line, |_| false),
             ["at", moment] => self.reach(moment)?,
             ["time", text] => {
-                self.now = self.now + humantime::parse_duration(text).ok()?;
+                self.now = self.now + duration::parse(text).ok()?;
                 while self.decide() {}
             }
             ["leader", "changes"] => {

@@ -1,6 +1,7 @@
 //! A part of a log, small enough for one message.
 
 use jiff::Timestamp;
+use relupd_core::duration;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,7 +25,7 @@ pub enum LogError {
     Journal(#[from] io::Error),
     #[error("journalctl exited with {0}")]
     Ended(String),
-    #[error("journalctl timed out after {}", humantime::format_duration(JOURNAL_TIMEOUT))]
+    #[error("journalctl timed out after {}", duration::format(JOURNAL_TIMEOUT))]
     TimedOut,
     #[error("invalid search: {0}")]
     Search(String),
