@@ -101,7 +101,7 @@ pub(crate) enum Command {
     /// machine, this logs in to a host as root and includes its releases; restore that with `relupctl setup --restore FILE HOST`.
     /// On a host, it does not include releases.
     #[command(
-        after_long_help = "Example:\n  relupctl cluster backup relupd.backup --encrypt-to ~/.ssh/id_ed25519.pub"
+        after_long_help = "Example:\n  relupctl cluster backup relupd.backup --encrypt-to ~/.ssh/relupd-backup.pub"
     )]
     Backup {
         /// File to write; must not exist
@@ -115,7 +115,7 @@ pub(crate) enum Command {
     /// Run this on a fresh host whose `node.name` matches the node in the backup. Never restore while any node of the
     /// cluster is still alive; run `relupctl cluster recover` on that node instead.
     #[command(
-        after_long_help = "Example:\n  relupctl cluster restore relupd.backup --decrypt-with ~/.ssh/id_ed25519"
+        after_long_help = "Example:\n  relupctl cluster restore relupd.backup --decrypt-with ~/.ssh/relupd-backup"
     )]
     Restore {
         /// File written by `relupctl cluster backup`
