@@ -103,6 +103,26 @@ async fn a_vm_gets_a_plain_term_as_its_tls_options_and_can_restart_in_place_afte
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_plan_tests_each_mode_with_tls_unless_the_app_runs_in_it() {
+    let test = cluster(1).await;
+    let epmd = format!("ERL_EPMD_PORT = \"{}\"", test.cluster.another_app_port().unwrap());
+    let choir = Choir::on(&test.cluster, "choir", &epmd).unwrap();
+    let port = test.cluster.another_app_port().unwrap();
+    let spec = |mode| format!("mode = \"{mode}\"\nport = {port}");
+    choir.prepare(&choirs(None).await.unwrap(), &spec("tls")).await.unwrap();
+    choir.roll(Some("1.0.0")).await.unwrap();
+    let result_of_check = async || {
+        let plan = choir.ctl.plan("choir", "1.1.0").await.unwrap();
+        let checks = &plan.steps[0].preflight.as_ref().unwrap().checks;
+        let check = checks.iter().find(|check| check.name.contains("TLS distribution"));
+        check.map(|check| check.result.clone() + &check.reason)
+    };
+    assert_eq!(result_of_check().await, None);
+    choir.apply(&spec("both")).await.unwrap();
+    assert_eq!(result_of_check().await.as_deref(), Some("passed"));
+}
+
 /// Rebuilds a release with an `ssl` that has another version, and whose supervisor runs `$2` in place of its start.
 const WITH_CHANGED_SSL: &str = r#"mkdir tree; tar -xzf "$1" -C tree; cd tree
     ssl=$(cd lib && echo ssl-*)

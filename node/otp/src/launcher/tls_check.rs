@@ -5,10 +5,12 @@
 
 use super::arguments::VmArguments;
 use super::boot_script::{self, Additions};
+use super::distribution::{INTERFACE, LOOPBACK};
 use super::managed;
 use super::modules::LinkCode;
 use crate::helper::{Helper, HelperOutput, run_vm};
 use crate::root::peer_list::{AppPeerList, PeerListEntry};
+use backon::{BlockingRetryable as _, ConstantBuilder};
 use relupd_core::message;
 use relupd_core::spec::DistributionMode;
 use relupd_core::state::app_cluster::AppCredentials;
@@ -16,11 +18,11 @@ use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::print;
 use socket2::{Domain, Socket, Type};
 use std::ffi::OsString;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use std::{env, fs, io};
+use std::{env, fs, io, thread};
 
 /// The output if the VMs have connected. Any other output says why they have not.
 pub(crate) const CONNECTED: &str = "connected";
@@ -34,6 +36,9 @@ const MAX_REASON_CHARACTERS: usize = 400;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct TlsCheckArgs {
+    /// Also open plain distribution, as the mode `both` does
+    #[arg(long)]
+    pub with_plain: bool,
     /// A tree with `erts-VSN` and `lib`
     pub tree: PathBuf,
     pub erts: String,
@@ -46,6 +51,7 @@ pub struct TlsCheckArgs {
 impl TlsCheckArgs {
     pub(crate) fn words(self) -> Vec<OsString> {
         let mut words = vec!["check-tls".into(), self.tree.into(), self.erts.into(), self.boot.into()];
+        words.extend(self.with_plain.then(|| "--with-plain".into()));
         words.extend(self.code_path.into_iter().map(OsString::from));
         words
     }
@@ -64,7 +70,8 @@ pub struct Member {
 /// Prints whether the VMs connect. Fails if that cannot be determined, as when no VM starts even without TLS.
 pub fn check_tls(args: &TlsCheckArgs, members: &[Member; 2]) -> Result<(), LaunchError> {
     let directory = tempfile::tempdir().map_err(|source| io_error("write to", &env::temp_dir(), source))?;
-    let runtime = Runtime { args, directory: directory.path() };
+    let epmd = args.with_plain.then(|| Epmd::start(args)).transpose()?;
+    let runtime = Runtime { args, directory: directory.path(), epmd };
     let connection = runtime.connect(members)?;
     if has_succeeded(&connection) {
         return print(CONNECTED);
@@ -81,13 +88,54 @@ struct Runtime<'a> {
     args: &'a TlsCheckArgs,
     /// The working directory of the VMs, with their boot script and peer lists.
     directory: &'a Path,
+    /// Only for the mode `both`.
+    epmd: Option<Epmd>,
+}
+
+/// A program that is killed when this is dropped.
+struct Background(Child);
+
+impl Background {
+    fn start(mut command: Command) -> Result<Self, LaunchError> {
+        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        child.map(Self).map_err(|source| io_error("start", Path::new(command.get_program()), source))
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        // It may have exited already.
+        let _killed = self.0.kill();
+        let _reaped = self.0.wait();
+    }
+}
+
+/// An epmd on a loopback port of its own, so that the VMs do not register with the host's.
+struct Epmd {
+    port: u16,
+    _process: Background,
+}
+
+impl Epmd {
+    /// Returns once it listens.
+    fn start(args: &TlsCheckArgs) -> Result<Self, LaunchError> {
+        let (_reserved, port) = reserve_port()?;
+        let program = args.tree.join(format!("erts-{}/bin/epmd", args.erts));
+        let mut command = Command::new(&program);
+        command.args(["-address", "127.0.0.1", "-port", &port.to_string()]);
+        let process = Background::start(command)?;
+        let patience = ConstantBuilder::new().with_delay(Duration::from_millis(10)).with_max_times(1_000);
+        let connected =
+            (|| TcpStream::connect((Ipv4Addr::LOCALHOST, port))).retry(patience).sleep(thread::sleep).call();
+        connected.map_err(|source| io_error("connect to", &program, source))?;
+        Ok(Self { port, _process: process })
+    }
 }
 
 impl Runtime<'_> {
     /// Runs both VMs, and returns the output of the second one, which calls the first.
     fn connect(&self, members: &[Member; 2]) -> Result<HelperOutput, LaunchError> {
-        let reserve = || reserve_port().map_err(|source| io_error("find a port on", Path::new("lo"), source));
-        let reserved = [reserve()?, reserve()?];
+        let reserved = [reserve_port()?, reserve_port()?];
         let peers = [0, 1].map(|index| PeerListEntry {
             name: NAMES[index].to_owned(),
             address: Ipv4Addr::LOCALHOST.into(),
@@ -99,18 +147,11 @@ impl Runtime<'_> {
         let original = self.args.boot.as_path();
         let boot = boot_script::copy([original; 2], additions, Ok(self.directory.to_owned()))?;
         let wait = format!("timer:sleep({}), halt(1).", VM_TIMEOUT.as_millis());
-        let (mut first, _inherited) =
-            self.with_tls(&boot, &wait, &peer_list(&members[0], NAMES[0], &peers))?;
+        let (first, _inherited) = self.with_tls(&boot, &wait, &peer_list(&members[0], NAMES[0], &peers))?;
         let (second, _inherited) =
             self.with_tls(&boot, &call(&peers[0]), &peer_list(&members[1], NAMES[1], &peers))?;
-
-        first.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let mut first = first.spawn().map_err(|source| io_error("start a VM in", &self.args.tree, source))?;
-        let output = run_vm(second, VM_TIMEOUT);
-        // It may have exited already.
-        let _killed = first.kill();
-        let _reaped = first.wait();
-        output
+        let _first = Background::start(first)?;
+        run_vm(second, VM_TIMEOUT)
     }
 
     /// Returns the command for a VM with the flags of an app's, and the files that it inherits.
@@ -120,17 +161,26 @@ impl Runtime<'_> {
         expression: &str,
         (name, peer_list): &(&str, Vec<u8>),
     ) -> Result<(Command, LinkCode), LaunchError> {
-        let path = self.directory.join(name);
-        fs::write(&path, peer_list).map_err(|source| io_error("write", &path, source))?;
+        // In the mode `both`, each VM writes a random cookie into its home directory.
+        let home = self.directory.join(name);
+        let path = home.join("peers");
+        fs::create_dir(&home)
+            .and_then(|()| fs::write(&path, peer_list))
+            .map_err(|source| io_error("write", &path, source))?;
+        let (mode, given) = match self.epmd {
+            Some(_) => {
+                (DistributionMode::Both, &["-start_epmd", "false", "-kernel", INTERFACE, LOOPBACK][..])
+            }
+            None => (DistributionMode::Tls, &[][..]),
+        };
+        let given = VmArguments { flags: given.iter().map(OsString::from).collect(), extra: Vec::new() };
         let (mut files, mut unused) = (LinkCode::prepare()?, Command::new("erlexec"));
-        let flags = managed::take_over(
-            DistributionMode::Tls,
-            VmArguments::default(),
-            &mut unused,
-            &path,
-            &mut files,
-        )?;
-        Ok((self.command(boot, expression, flags.flags), files))
+        let all = managed::take_over(mode, given, &mut unused, &path, &mut files)?;
+        let mut command = self.command(boot, expression, all.flags);
+        command
+            .env("HOME", home)
+            .envs(self.epmd.as_ref().map(|epmd| ("ERL_EPMD_PORT", epmd.port.to_string())));
+        Ok((command, files))
     }
 
     fn command(&self, boot: &Path, expression: &str, flags: Vec<OsString>) -> Command {
@@ -151,12 +201,16 @@ impl Runtime<'_> {
 }
 
 /// Binds a free port without listening on it. A VM can then listen there, but the kernel gives the port to nobody else.
-fn reserve_port() -> io::Result<(Socket, u16)> {
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
-    socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
-    socket.set_reuse_address(true)?;
-    let address = socket.local_addr()?.as_socket().ok_or(io::ErrorKind::AddrNotAvailable)?;
-    Ok((socket, address.port()))
+fn reserve_port() -> Result<(Socket, u16), LaunchError> {
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let reserve = || {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+        socket.bind(&address.into())?;
+        socket.set_reuse_address(true)?;
+        let bound = socket.local_addr()?.as_socket().ok_or(io::ErrorKind::AddrNotAvailable)?;
+        Ok((socket, bound.port()))
+    };
+    reserve().map_err(|source| LaunchError::Listen { address, source })
 }
 
 fn peer_list<'n>(member: &Member, name: &'n str, peers: &[PeerListEntry]) -> (&'n str, Vec<u8>) {

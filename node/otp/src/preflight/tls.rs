@@ -34,18 +34,23 @@ pub(crate) struct TlsCheck {
 }
 
 impl TlsCheck {
-    /// Returns a check if the app will use TLS with an OTP that it does not use it with yet.
+    /// Returns a check if the app will use TLS, unless it already runs in that mode with the same OTP.
     pub(crate) async fn run(
         &self,
         next: &NextStart<'_>,
         running: Option<&StartSettings>,
     ) -> Result<Option<Check>> {
-        let has_tls = |settings: &&StartSettings| settings.network.distribution.has_tls();
-        let Some(settings) = next.settings.as_ref().filter(has_tls) else { return Ok(None) };
+        let Some(settings) = &next.settings else { return Ok(None) };
+        let mode = settings.network.distribution;
+        if !mode.has_tls() {
+            return Ok(None);
+        }
         let (to, registered) = (&next.transition.to.version, self.root.registered(WHAT).await?);
         // Other checks report a release that is not placed.
         let Some(target) = registered.entry(to) else { return Ok(None) };
-        let current = running.filter(has_tls).and_then(|_| registered.entry(next.transition.old_version()?));
+        let current = running
+            .filter(|running| running.network.distribution == mode)
+            .and_then(|_| registered.entry(next.transition.old_version()?));
         if current.is_some_and(|current| has_same_otp(current, target)) {
             return Ok(None);
         }
@@ -64,8 +69,13 @@ impl TlsCheck {
         let tree = self.root.layout.tree(version);
         let code_path =
             libraries(release).map(|directory| tree.libraries().join(directory).join("ebin")).collect();
-        let args =
-            TlsCheckArgs { tree: tree.root().to_owned(), erts: release.erts.to_string(), boot, code_path };
+        let args = TlsCheckArgs {
+            with_plain: !settings.network.distribution.is_closed(),
+            tree: tree.root().to_owned(),
+            erts: release.erts.to_string(),
+            boot,
+            code_path,
+        };
         let search = settings.environment.get(LIBRARY_PATH);
         let job = Job {
             program: self.settings.relupd.clone(),
