@@ -12,10 +12,14 @@ use tokio::sync::oneshot;
 /// The rest of a paste arrives within this time.
 const REST_OF_PASTE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
+/// `_POSIX_VDISABLE`.
+const NO_KEY: u8 = if cfg!(target_os = "linux") { 0 } else { 0xff };
+
 const CTRL_D: u8 = 0x04;
 const BACKSPACE: u8 = 0x08;
 const CTRL_U: u8 = 0x15;
 const CTRL_W: u8 = 0x17;
+const CTRL_Z: u8 = 0x1a;
 const DELETE: u8 = 0x7f;
 
 /// Prompts for one line. Returns `None` if more than one was pasted. Stdin must be a terminal.
@@ -26,6 +30,8 @@ pub(crate) async fn hidden_line(prompt: &str) -> anyhow::Result<Option<String>> 
     silent.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON);
     silent.special_codes[SpecialCodeIndex::VMIN] = 1;
     silent.special_codes[SpecialCodeIndex::VTIME] = 0;
+    // After Ctrl-Z, the shell would turn the echo back on.
+    silent.special_codes[SpecialCodeIndex::VSUSP] = NO_KEY;
     let mut interrupts = signal(SignalKind::interrupt())?;
     let restore = Restore(usual);
     tcsetattr(&stdin, OptionalActions::Now, &silent)?;
@@ -45,18 +51,25 @@ pub(crate) async fn hidden_line(prompt: &str) -> anyhow::Result<Option<String>> 
 fn read_line() -> io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
     while let Some(key) = read_byte()?
-        && !matches!(key, b'\n' | b'\r' | CTRL_D)
+        && !matches!((key, line.as_slice()), (b'\n' | b'\r', _) | (CTRL_D, []))
     {
         edit(&mut line, key);
     }
     // The shell would run whatever is left of a paste.
     let mut has_more = false;
-    while poll(&mut [PollFd::new(&io::stdin(), PollFlags::IN)], Some(&REST_OF_PASTE))? > 0
+    while has_input()?
         && let Some(byte) = read_byte()?
     {
         has_more |= !byte.is_ascii_whitespace();
     }
     Ok((!has_more).then_some(line))
+}
+
+fn has_input() -> io::Result<bool> {
+    let stdin = io::stdin();
+    let mut polled = [PollFd::new(&stdin, PollFlags::IN)];
+    rustix::io::retry_on_intr(|| poll(&mut polled, Some(&REST_OF_PASTE)))?;
+    Ok(polled[0].revents().contains(PollFlags::IN))
 }
 
 /// Reads past stdin's buffer, which would hide the rest of a paste from `poll`.
@@ -78,6 +91,7 @@ fn edit(line: &mut Vec<u8>, key: u8) {
             line.truncate(space.map_or(0, |at| at + 1));
         }
         CTRL_U => line.clear(),
+        CTRL_D | CTRL_Z => {}
         _ => line.push(key),
     }
 }

@@ -47,7 +47,7 @@ fn set_secret(keys: &str) -> (String, Vec<Vec<u8>>) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_paste_that_is_longer_than_the_line_of_any_terminal_arrives_whole_and_is_not_shown() {
     let token = "hunter2.".repeat(2_000);
-    for end in ["\r", "\n", "\r\n", "x\x7f\r"] {
+    for end in ["\r", "\n", "\r\n", "x\x7f\r", "x\x04\x1a\x7f\r"] {
         let (shown, secrets) = set_secret(&format!("{token}{end}"));
         assert!(secrets == [token.as_bytes()] && !shown.contains("hunter2"), "{end:?}: {shown}");
     }
