@@ -10,7 +10,8 @@ series=25
 while :; do
     page=$(curl --silent --show-error --fail --location --max-time 60 --retry 3 \
         "$index?$filters&erlang_version=$series.&sort=erlang_version,elixir_version")
-    tag=$(printf %s "$page" | jq -r 'first(.tags[].tag | select(test("^[0-9.]+-erlang-[0-9.]+-debian-[a-z0-9-]+-slim$")))')
+    tag=$(printf %s "$page" | jq -r --arg stable "^[0-9.]+-erlang-${series}[0-9.]+-debian-[a-z0-9-]+-slim$" \
+        'first(.tags[].tag | select(test($stable)))')
     [ -n "$tag" ] || break
     echo "hexpm/elixir:$tag"
     series=$((series + 1))

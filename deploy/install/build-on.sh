@@ -17,10 +17,11 @@ trap 'rm -rf "$work"' EXIT
 trap 'exit 130' HUP INT TERM
 git -c core.autocrlf=false archive --format=tar.gz --output "$work/sources" "${changes:-HEAD}"
 
-# The script is encoded, so that it passes any login shell unchanged. It gets SIGTERM if the connection is lost.
+# The script is encoded, so that it passes any login shell unchanged. It gets SIGTERM when the connection ends, which a
+# shared one would not.
 script=$(base64 <deploy/install/on-server.sh | tr -d '\n')
 echo "building the package on $server: 15 to 20 minutes on two cores" >&2
-ssh -T -o ServerAliveInterval=30 -- "$server" \
+ssh -T -o ControlPath=none -o ServerAliveInterval=30 -- "$server" \
     "exec setpriv --pdeathsig TERM sh -c 'eval \"\$(echo $script | base64 -d)\"'" <"$work/sources" >"$work/output" ||
     fail "cannot build the package on $server; see the messages above"
 

@@ -23,7 +23,7 @@ const AGE_AS_TEXT: &[u8] = b"-----BEGIN AGE ENCRYPTED FILE";
 const TRUNCATED: &str = "it is truncated, or has been changed";
 const USE_AGE: &str =
     "decrypt it with the age program, and pipe that to this command, with /dev/stdin as the file";
-const PASS_PRIVATE_KEY: &str = "pass an ssh key such as ~/.ssh/id_ed25519, or a file from age-keygen";
+const PASS_PRIVATE_KEY: &str = "pass an ssh key such as ~/.ssh/relupd-backup, or a file from age-keygen";
 
 /// The key of `--decrypt-with`. A file from `age-keygen` may have several.
 pub(crate) struct PrivateKey {

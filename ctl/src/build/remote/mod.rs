@@ -187,5 +187,5 @@ fn bundle(snapshot: &Snapshot, has: &str, files: &[(&str, &str)], secrets: &str)
     })
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests;

@@ -159,7 +159,6 @@ mod tests {
     use super::*;
     use flate2::Compression;
     use flate2::write::GzEncoder;
-    use std::os::unix::fs::symlink;
 
     /// An archive of empty files.
     fn archive(paths: &[&str]) -> File {
@@ -173,13 +172,15 @@ mod tests {
         archive.into_inner().unwrap().finish().unwrap()
     }
 
-    /// A link stands in for a disk that takes `alias` for another spelling of `name`.
+    /// A link stands in for a disk that takes `alias` for another spelling of `name`. That needs a disk that does not.
+    #[cfg(target_os = "linux")]
     fn check_with_alias(names: &BTreeSet<PathBuf>, name: &str, alias: &str) -> anyhow::Result<()> {
         let scratch = tempfile::tempdir().unwrap();
-        symlink(name, scratch.path().join(alias)).unwrap();
+        std::os::unix::fs::symlink(name, scratch.path().join(alias)).unwrap();
         require_distinct(names, scratch.path())
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn two_names_that_the_disk_cannot_tell_apart_are_refused() {
         for (sent, unchanged, name, alias) in [

@@ -213,6 +213,7 @@ mod tests {
         blame(is_new, gaps).into_iter().map(|(index, _)| index).collect()
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn a_port_that_resets_its_connections_is_open() {
         const ATTEMPTS: usize = 200;
