@@ -7,11 +7,13 @@ mod connection;
 mod dashboard;
 mod error;
 mod files;
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod hints;
 mod hosts;
 mod identity;
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod interface;
 mod local;
 mod output;

@@ -80,7 +80,7 @@ pub(crate) fn took(from: Option<&WireTime>, until: Option<&WireTime>, now: Times
 pub(crate) fn span(duration: Duration) -> String {
     let seconds = duration.as_secs();
     let shown = if seconds < 3_600 { seconds } else { seconds - seconds % 60 };
-    duration::format(Duration::from_secs(shown)).to_string()
+    duration::format(Duration::from_secs(shown))
 }
 
 pub(crate) fn millis(millis: u64) -> String {

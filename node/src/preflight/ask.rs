@@ -89,8 +89,9 @@ pub async fn ask_all(
     questions: Vec<(NodeId, PreflightQuestion)>,
     budget: Budget,
 ) -> BTreeMap<NodeId, PreflightAnswer> {
-    let out_of_time =
-        |what: &str| Err(NoAnswer(message!("{what} within the total limit of {}", text(budget.all))));
+    let out_of_time = |what: &str| {
+        Err(NoAnswer(message!("{what} within the total limit of {}", duration::format(budget.all))))
+    };
     let mut questions = questions.into_iter();
     let mut answers = BTreeMap::new();
     let mut asked = JoinSet::new();
@@ -101,7 +102,8 @@ pub async fn ask_all(
                 answers.insert(node, out_of_time("no response"));
                 let peers = Arc::clone(&peers);
                 asked.spawn(async move {
-                    let late = |_| Err(NoAnswer(message!("no response within {}", text(budget.each))));
+                    let late =
+                        |_| Err(NoAnswer(message!("no response within {}", duration::format(budget.each))));
                     (node, timeout(budget.each, peers.ask(node, &question)).await.unwrap_or_else(late))
                 });
             }
@@ -119,8 +121,4 @@ pub async fn ask_all(
     let _ = timeout(budget.all, collect).await;
     answers.extend(questions.map(|(node, _)| (node, out_of_time("not queried"))));
     answers
-}
-
-fn text(duration: Duration) -> impl std::fmt::Display {
-    duration::format(duration)
 }

@@ -187,5 +187,6 @@ fn bundle(snapshot: &Snapshot, has: &str, files: &[(&str, &str)], secrets: &str)
     })
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests;

@@ -11,7 +11,6 @@ use crate::duration;
 use crate::format::{Change, Format};
 use serde::Serialize;
 use std::collections::BTreeMap;
-use std::time::Duration;
 use toml::{Table, Value};
 
 /// The text for a cluster of the newest format.
@@ -66,7 +65,7 @@ fn write(spec: &AppSpec, upgrade: Table) -> String {
             set(&mut service, "unit", unit.as_str());
         }
     }
-    set(&mut service, "stop_grace", duration(spec.stop_grace));
+    set(&mut service, "stop_grace", duration::format(spec.stop_grace));
     set_some(&mut service, "memory_max", spec.memory_max.map(|limit| limit.to_string()));
     set(&mut root, "service", service);
     set(&mut root, "environment", texts(&spec.environment));
@@ -129,7 +128,7 @@ fn proxy(proxy: &Proxy, [a, b]: [u16; 2]) -> Table {
 fn distribution(distribution: &Distribution) -> Table {
     let mut table = Table::new();
     set(&mut table, "mode", distribution.mode.word());
-    set(&mut table, "certificate_lifetime", duration(distribution.certificate_lifetime));
+    set(&mut table, "certificate_lifetime", duration::format(distribution.certificate_lifetime));
     set_some(&mut table, "name", distribution.name.as_deref());
     set_some(&mut table, "port", distribution.port.map(u32::from));
     table
@@ -153,11 +152,11 @@ fn driver(root: &mut Table, spec: &AppSpec) {
 fn health(spec: &AppSpec) -> Table {
     let policy = &spec.health;
     let mut table = Table::new();
-    set(&mut table, "interval", duration(policy.interval));
+    set(&mut table, "interval", duration::format(policy.interval));
     set(&mut table, "healthy_after", policy.healthy_after);
     set(&mut table, "unhealthy_after", policy.unhealthy_after);
-    set(&mut table, "start_grace", duration(policy.start_grace));
-    set_some(&mut table, "restart_after", spec.restart_after.map(duration));
+    set(&mut table, "start_grace", duration::format(policy.start_grace));
+    set_some(&mut table, "restart_after", spec.restart_after.map(duration::format));
     set_some(&mut table, "restart_stuck", spec.restart_stuck.then_some(true));
     match spec.min_healthy {
         Some(MinHealthy::Count(count)) => set(&mut table, "min_healthy", u32::from(count)),
@@ -171,7 +170,7 @@ fn health(spec: &AppSpec) -> Table {
 fn check(check: &HealthCheck) -> Table {
     let mut table = Table::new();
     set(&mut table, "name", check.name.as_str());
-    set(&mut table, "timeout", duration(check.timeout));
+    set(&mut table, "timeout", duration::format(check.timeout));
     match &check.probe {
         Probe::Http { url, status, body, headers } => {
             set(&mut table, "http", url.as_str());
@@ -199,7 +198,7 @@ fn hooks(hooks: &Hooks) -> Table {
     let mut table = Table::new();
     set_list(&mut table, "before_stop", hooks.before_stop.clone());
     set_list(&mut table, "after_start", hooks.after_start.clone());
-    set(&mut table, "timeout", duration(hooks.timeout));
+    set(&mut table, "timeout", duration::format(hooks.timeout));
     table
 }
 
@@ -208,25 +207,25 @@ fn upgrade(policy: &UpgradePolicy) -> Table {
     set(&mut table, "method", word(policy.method));
     if let Some(overlap) = &policy.overlap {
         set(&mut table, "restart", "overlap");
-        set(&mut table, "drain", duration(overlap.drain));
+        set(&mut table, "drain", duration::format(overlap.drain));
     }
     set(&mut table, "canary", policy.canary);
     set(&mut table, "promote", word(policy.promote));
     set(&mut table, "max_in_flight", policy.max_in_flight);
     set(&mut table, "max_unavailable", policy.max_unavailable);
-    set(&mut table, "bake", duration(policy.bake));
-    set_some(&mut table, "hold_drain", policy.hold_drain.map(duration));
-    set_some(&mut table, "canary_bake", policy.canary_bake.map(duration));
+    set(&mut table, "bake", duration::format(policy.bake));
+    set_some(&mut table, "hold_drain", policy.hold_drain.map(duration::format));
+    set_some(&mut table, "canary_bake", policy.canary_bake.map(duration::format));
     set(&mut table, "permanent", word(policy.permanent));
     set(&mut table, "on_failure", word(policy.on_failure));
     set(&mut table, "already_sick", word(policy.already_unhealthy));
     set(&mut table, "unreachable", word(policy.unreachable));
-    set(&mut table, "progress_deadline", duration(policy.progress_deadline));
-    set(&mut table, "rollout_deadline", duration(policy.rollout_deadline));
-    set(&mut table, "revert_deadline", duration(policy.revert_deadline));
+    set(&mut table, "progress_deadline", duration::format(policy.progress_deadline));
+    set(&mut table, "rollout_deadline", duration::format(policy.rollout_deadline));
+    set(&mut table, "revert_deadline", duration::format(policy.revert_deadline));
     set(&mut table, "old_code", word(policy.hot.old_code));
-    set(&mut table, "old_code_wait", duration(policy.hot.old_code_wait));
-    set_some(&mut table, "max_suspend", policy.hot.max_suspend.map(duration));
+    set(&mut table, "old_code_wait", duration::format(policy.hot.old_code_wait));
+    set_some(&mut table, "max_suspend", policy.hot.max_suspend.map(duration::format));
     set_some(&mut table, "stateful", policy.hot.stateful.map(word));
     set_list(&mut table, "safe_modules", policy.hot.safe_modules.clone());
     set_list(&mut table, "restart_children", policy.hot.restart_children.clone());
@@ -234,7 +233,7 @@ fn upgrade(policy: &UpgradePolicy) -> Table {
         let mut keys = Table::new();
         set(&mut keys, "eval", after_load.eval.as_str());
         set_list(&mut keys, "covers", after_load.covers.clone());
-        set(&mut keys, "timeout", duration(after_load.timeout));
+        set(&mut keys, "timeout", duration::format(after_load.timeout));
         set(&mut table, "after_load", keys);
     }
     set_list(&mut table, "window", policy.window.iter().map(|window| window.text.as_str()));
@@ -248,8 +247,8 @@ fn upgrade(policy: &UpgradePolicy) -> Table {
         Orphan::Hold => set(&mut table, "orphan", "hold"),
         Orphan::Revert { after, stagger } => {
             set(&mut table, "orphan", "revert");
-            set(&mut table, "orphan_after", duration(after));
-            set(&mut table, "orphan_stagger", duration(stagger));
+            set(&mut table, "orphan_after", duration::format(after));
+            set(&mut table, "orphan_stagger", duration::format(stagger));
         }
     }
     table
@@ -283,10 +282,6 @@ fn set_some(table: &mut Table, key: &str, value: Option<impl Into<Value>>) {
 fn set_list(table: &mut Table, key: &str, items: impl IntoIterator<Item = impl Into<Value>>) {
     let items: Vec<Value> = items.into_iter().map(Into::into).collect();
     set_some(table, key, (!items.is_empty()).then_some(items));
-}
-
-fn duration(duration: Duration) -> String {
-    duration::format(duration).to_string()
 }
 
 fn texts(map: &BTreeMap<String, String>) -> Value {

@@ -2,7 +2,6 @@
 
 use crate::duration;
 use crate::ids::NodeId;
-use std::fmt::Display;
 use std::time::Duration;
 
 /// Looks up node names.
@@ -27,6 +26,6 @@ pub(crate) fn list(names: &dyn Names, nodes: &[NodeId]) -> String {
 
 /// Formats a duration, rounded down to whole seconds.
 #[must_use]
-pub fn whole_seconds(duration: Duration) -> impl Display {
+pub fn whole_seconds(duration: Duration) -> String {
     duration::format(Duration::from_secs(duration.as_secs()))
 }

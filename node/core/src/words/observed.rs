@@ -6,7 +6,7 @@ use crate::state::finding::{Observed, Requests};
 /// Follows the node's name: `was judged by 612 requests (0 failed) and 0 crashes in 30s`.
 #[must_use]
 pub fn observed(Observed { span, requests, crashes }: &Observed) -> String {
-    let span = if span.as_secs() == 0 { "less than 1s".to_owned() } else { whole_seconds(*span).to_string() };
+    let span = if span.as_secs() == 0 { "less than 1s".to_owned() } else { whole_seconds(*span) };
     let traffic = requests.map(|requests| match requests {
         Requests { count: 0, health_checks: 0, .. } => "saw no traffic".to_owned(),
         Requests { count: 0, .. } => "saw no traffic (only health checks)".to_owned(),
