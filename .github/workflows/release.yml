@@ -87,8 +87,8 @@ jobs:
           name: macos-${{ matrix.architecture }}
           path: target/artifacts
 
-  # A maintainer reviews the draft and publishes it.
-  draft:
+  # Only a tag that has passed the release check is published.
+  publish:
     if: github.ref_type == 'tag'
     needs: [check, linux, macos]
     runs-on: ubuntu-latest
@@ -99,7 +99,7 @@ jobs:
       - uses: actions/download-artifact@v8
         with:
           path: built
-      - name: Create a draft release
+      - name: Publish the release
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
@@ -110,4 +110,4 @@ jobs:
           address=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/releases/download/$GITHUB_REF_NAME
           ./deploy/install/make-installer.sh files "$address"
           printf 'To install relupctl:\n\n    curl -fsSL %s/install.sh | sh\n\nSee CHANGELOG.md.\n' "$address" >notes.md
-          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file notes.md files/*
+          gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file notes.md files/*
