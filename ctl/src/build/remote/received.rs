@@ -172,7 +172,7 @@ mod tests {
         archive.into_inner().unwrap().finish().unwrap()
     }
 
-    /// A link stands in for a disk that takes `alias` for another spelling of `name`. That needs a disk that does not.
+    /// Simulates a file system that treats `alias` as `name`, with a symlink. The real one must tell them apart.
     #[cfg(target_os = "linux")]
     fn check_with_alias(names: &BTreeSet<PathBuf>, name: &str, alias: &str) -> anyhow::Result<()> {
         let scratch = tempfile::tempdir().unwrap();
