@@ -6,6 +6,7 @@
 use super::arguments::VmArguments;
 use super::boot_script::{self, Additions};
 use super::distribution::{INTERFACE, LOOPBACK};
+use super::home::make_private;
 use super::managed;
 use super::modules::LinkCode;
 use crate::helper::{Helper, HelperOutput, run_vm};
@@ -162,11 +163,9 @@ impl Runtime<'_> {
         (name, peer_list): &(&str, Vec<u8>),
     ) -> Result<(Command, LinkCode), LaunchError> {
         // In the mode `both`, each VM writes a random cookie into its home directory.
-        let home = self.directory.join(name);
+        let home = make_private(self.directory, name)?;
         let path = home.join("peers");
-        fs::create_dir(&home)
-            .and_then(|()| fs::write(&path, peer_list))
-            .map_err(|source| io_error("write", &path, source))?;
+        fs::write(&path, peer_list).map_err(|source| io_error("write", &path, source))?;
         let (mode, given) = match self.epmd {
             Some(_) => {
                 (DistributionMode::Both, &["-start_epmd", "false", "-kernel", INTERFACE, LOOPBACK][..])
