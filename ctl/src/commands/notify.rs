@@ -6,6 +6,7 @@ use crate::files;
 use crate::prompt::hidden::hidden_line;
 use crate::view::webhook::list_text;
 use clap::Subcommand;
+use clap::builder::PossibleValuesParser;
 use relupd_core::state::webhook::Topic;
 use relupd_core::{Message, ensure, message};
 use relupd_proto::api::v1;
@@ -31,7 +32,12 @@ pub(crate) enum Command {
         #[arg(long = "app", value_name = "APP,...", value_delimiter = ',')]
         apps: Vec<String>,
         /// Send only these events [default: all]
-        #[arg(long = "event", value_name = "EVENT,...", value_delimiter = ',', value_parser = Topic::NAMES.map(|(name, _)| name))]
+        #[arg(
+            long = "event",
+            value_name = "EVENT,...",
+            value_delimiter = ',',
+            value_parser = PossibleValuesParser::new(Topic::selectable().map(Topic::name))
+        )]
         events: Vec<String>,
     },
     /// List webhooks and their undelivered events
@@ -102,8 +108,8 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
     Ok(Exit::Done)
 }
 
-/// Discord accepts only the body of `--chat`, and only at its Slack-compatible endpoint. The URL is a secret, so the
-/// warning has no part of it.
+/// Warns if Discord would refuse the messages. It accepts only the body of `--chat`, and only at its Slack-compatible
+/// endpoint. The URL is a secret, so the warning has no part of it.
 fn discord_warning(name: &str, url: &str, is_chat: bool) -> Option<Message> {
     let url: Uri = url.trim().parse().ok()?;
     let host = url.host()?.to_ascii_lowercase();

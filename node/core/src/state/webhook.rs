@@ -1,8 +1,8 @@
 //! Webhooks and their undelivered events. Both are replicated, so that a new leader continues where the last one
-//! stopped. Since format 12.
+//! stopped.
 
-use super::alert::Alert;
-pub use super::delivery::{Delivery, DeliveryFailure, Topic, WebhookSettings};
+pub use super::alert::Topic;
+pub use super::delivery::{Delivery, DeliveryFailure, WebhookSettings};
 use super::event::{Ending, Event, EventDetail};
 use super::incident::Incident;
 use crate::format::FactOrText;
@@ -37,7 +37,9 @@ pub struct MessageRange {
 }
 
 impl Topic {
-    /// `None` for an event that is never sent.
+    /// The topic of an event; `None` if the event is never sent.
+    ///
+    /// This decides what `apply` queues for webhooks, so the result for a released kind of event must not change.
     #[must_use]
     pub const fn of(event: &Event) -> Option<Self> {
         let FactOrText::Fact(what) = &event.what else { return None };
@@ -50,8 +52,8 @@ impl Topic {
                 Self::RolloutNeedsOperator
             }
             EventDetail::Incident(Incident::NotReplaced { .. }) => Self::InstanceDown,
-            EventDetail::Alert(alert) => Self::of_alert(alert),
-            EventDetail::AlertRaised(start) => Self::of_alert(&start.alert),
+            EventDetail::Alert(alert) => alert.topic(),
+            EventDetail::AlertRaised(start) => start.alert.topic(),
             EventDetail::AlertResolved(_) => Self::Resolved,
             EventDetail::SiteFailing(_) => Self::SiteFailing,
             EventDetail::SiteRecovered { .. } => Self::SiteRecovered,
@@ -65,24 +67,8 @@ impl Topic {
     #[must_use]
     pub const fn resolved_by(event: &Event) -> Option<Self> {
         match &event.what {
-            FactOrText::Fact(EventDetail::AlertResolved(alert)) => Some(Self::of_alert(alert)),
+            FactOrText::Fact(EventDetail::AlertResolved(alert)) => Some(alert.topic()),
             FactOrText::Fact(_) | FactOrText::Text(_) => None,
-        }
-    }
-
-    const fn of_alert(alert: &Alert) -> Self {
-        match alert {
-            Alert::InstanceDown { .. } => Self::InstanceDown,
-            Alert::CrashLoop { .. } => Self::CrashLoop,
-            Alert::ProxyDown { .. } => Self::ProxyDown,
-            Alert::VmLimit { .. } => Self::VmLimit,
-            Alert::UnconnectedVms { .. } => Self::UnconnectedVms,
-            Alert::SplitMnesia { .. } => Self::SplitMnesia,
-            Alert::HostLost { .. } => Self::HostLost,
-            Alert::DiskLow { .. } => Self::DiskLow,
-            Alert::NodeCertificate { .. }
-            | Alert::OperatorCertificate { .. }
-            | Alert::SiteCertificate { .. } => Self::CertificateExpiring,
         }
     }
 }

@@ -2,13 +2,15 @@
 
 use super::names::Names;
 use crate::message::escaped;
-use crate::state::alert::{Alert, AlertStart};
+use crate::state::alert::{Alert, AlertStart, Topic};
 
-/// `start` is `None` before format 15.
+/// Describes an alert that has begun. An event of an old release has no `start`.
 pub(super) fn raised(alert: &Alert, start: Option<&AlertStart>, names: &dyn Names) -> String {
     let mut text = problem(alert, names);
     // A certificate expires on a known day, so the time at which that was noticed means nothing.
-    if let Some(AlertStart { since, cause, .. }) = start.filter(|_| !is_about_certificate(alert)) {
+    if let Some(AlertStart { since, cause, .. }) = start
+        && alert.topic() != Topic::CertificateExpiring
+    {
         text += &format!(", since {}", since.strftime("%T UTC"));
         if !cause.is_empty() {
             text += &format!(": {}", escaped(cause));
@@ -46,7 +48,7 @@ fn problem(alert: &Alert, names: &dyn Names) -> String {
     }
 }
 
-/// For an alert whose cause does not fit in a line.
+/// The command that shows the details, for an alert whose cause does not fit in a line.
 fn hint(alert: &Alert) -> Option<String> {
     match alert {
         Alert::UnconnectedVms { app } => Some(format!("see `relupctl app peers {app}`")),
@@ -54,11 +56,4 @@ fn hint(alert: &Alert) -> Option<String> {
         Alert::SiteCertificate { app, .. } => Some(format!("see `relupctl app certificate list {app}`")),
         _ => None,
     }
-}
-
-const fn is_about_certificate(alert: &Alert) -> bool {
-    matches!(
-        alert,
-        Alert::NodeCertificate { .. } | Alert::OperatorCertificate { .. } | Alert::SiteCertificate { .. }
-    )
 }

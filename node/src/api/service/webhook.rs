@@ -102,14 +102,14 @@ impl v1::webhook_service_server::WebhookService for WebhookApi {
     }
 }
 
-/// A URL given by mistake must reach neither the error nor the log.
+/// Checks a webhook's name. The error does not repeat it, because it may be a secret URL that was given by mistake.
 fn checked(name: String) -> Result<String, Status> {
     let problem = "invalid webhook name: expected a letter, followed by up to 39 of a-z 0-9 - _";
     name.parse::<AppName>().map(|_| name).map_err(|_| invalid(problem))
 }
 
 fn topic(name: &str) -> Result<Topic, Status> {
-    let found = Topic::NAMES.iter().find(|(known, _)| *known == name).map(|(_, topic)| *topic);
+    let found = Topic::selectable().find(|topic| topic.name() == name);
     found.ok_or_else(|| invalid(message!("unknown event {name:?}"; hint: "see `relupctl notify set --help`")))
 }
 

@@ -12,7 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 impl ClusterState {
-    /// A replaced webhook keeps its queue, so correcting its URL loses nothing.
+    /// Adds, replaces or removes a webhook. A replaced one keeps its queue, so correcting its URL loses nothing.
     pub(super) fn set_webhook(
         &mut self,
         context: Context<'_>,
@@ -53,7 +53,7 @@ impl ClusterState {
         DONE
     }
 
-    /// Ignores a report about another message than the current one, as a former leader may send.
+    /// Records the progress of a delivery. Ignores a report about another message, which a former leader may send.
     pub(super) fn report_delivery(&mut self, name: &str, delivery: &Delivery) -> Outcome {
         let webhook = self.webhook_mut(name)?;
         match (delivery, webhook.message.map(|message| message.through)) {
@@ -74,7 +74,8 @@ impl ClusterState {
         DONE
     }
 
-    /// Without a webhook, the state keeps only a split Mnesia: it loses data, so it always gets an event.
+    /// Whether the state stores the alert. Without a webhook, it stores only a split Mnesia: that loses data, so it always
+    /// gets an event.
     #[must_use]
     pub fn keeps_alert(&self, alert: &Alert) -> bool {
         !self.webhooks.is_empty() || matches!(alert, Alert::SplitMnesia { .. })
