@@ -5,7 +5,6 @@ pub(crate) mod receiver;
 use crate::cluster::Cluster;
 use crate::cluster::signer::CertificateSigner;
 use receiver::Receiver;
-use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
 use relupd_core::notify::alerts::{self, HostReport, InstanceReport};
 use relupd_core::notify::debounce::Debounce;
@@ -62,7 +61,7 @@ impl Notifier {
         let is_split = |(node, peer): (&NodeId, &GossipPeer)| {
             peer.apps.keys().any(|app| !gossip.split_mnesia(app, *node).is_empty())
         };
-        state.format.has(Change::SplitMnesia) && gossip.alive().any(is_split)
+        gossip.alive().any(is_split)
     }
 
     async fn lead(&self) {

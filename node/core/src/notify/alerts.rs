@@ -94,7 +94,6 @@ pub fn current(state: &ClusterState, reachable: &BTreeMap<NodeId, HostReport>, n
             ));
         }
     }
-    problems.retain(|alert, _| alert.since() <= state.format);
     problems
 }
 
@@ -147,7 +146,7 @@ fn of_instance(state: &ClusterState, app: &App, record: &NodeRecord, report: &In
     problems
 }
 
-/// An instance that is starting gets the time for its VM to boot, and then `start_grace`.
+/// The problem of an instance that is down. One that is starting gets the time for its VM to boot, and then `start_grace`.
 fn why_down(app: &App, report: &InstanceReport) -> Problem {
     if !report.is_starting {
         return Problem::new(report.cause.as_deref());

@@ -1,7 +1,6 @@
 //! Decides when a problem has lasted long enough to be an alert, and when it has been gone for long enough.
 
 use super::alerts::Problems;
-use crate::format::Change;
 use crate::state::ClusterState;
 use crate::state::alert::{Alert, AlertStart};
 use crate::state::command::Command;
@@ -17,8 +16,11 @@ pub struct Debounce(BTreeMap<Alert, Timestamp>);
 
 impl Debounce {
     /// The command that gives the state the alerts that it should have; `None` if it has them.
+    ///
+    /// An alert that needs a newer format waits for the raise, because the cluster would refuse the whole command.
     pub fn next(&mut self, state: &ClusterState, problems: &Problems, now: Timestamp) -> Option<Command> {
-        let current = BTreeSet::from_iter(problems.keys().filter(|alert| state.keeps_alert(alert)).cloned());
+        let can_store = |alert: &&Alert| alert.since() <= state.format && state.keeps_alert(alert);
+        let current = BTreeSet::from_iter(problems.keys().filter(can_store).cloned());
         let differing = state.alerts.symmetric_difference(&current);
         self.0 = differing.map(|alert| (alert.clone(), self.0.get(alert).copied().unwrap_or(now))).collect();
         let mut alerts = BTreeSet::clone(&state.alerts);
@@ -34,9 +36,6 @@ impl Debounce {
                 alerts.insert(alert.clone());
                 starts.push(AlertStart { alert: alert.clone(), since: *since, cause: problem.cause.clone() });
             }
-        }
-        if !state.format.has(Change::AlertDetails) {
-            starts.clear();
         }
         (alerts != *state.alerts).then_some(Command::SetAlerts { alerts, starts })
     }

@@ -36,7 +36,7 @@ pub fn due(webhook: &Webhook, now: Timestamp) -> Due {
     if is_complete { Due::NewMessage } else { Due::Nothing }
 }
 
-/// `retry_after` is the response's header.
+/// Counts a failed attempt, and schedules the next one. `retry_after` is the response's header.
 #[must_use]
 pub fn failure(
     earlier: Option<&DeliveryFailure>,
@@ -60,7 +60,7 @@ pub fn retry_after(text: &str, longest: SignedDuration, now: Timestamp) -> Optio
     Some(seconds.map(SignedDuration::from_secs_f64).or_else(date)?.clamp(SignedDuration::ZERO, longest))
 }
 
-/// The receiver responded with 410, which asks the sender to stop. One attempt a day finds out if that was a mistake.
+/// Schedules the next attempt a day after status 410. It asks the sender to stop, but that may be a mistake.
 #[must_use]
 pub fn gone(earlier: Option<&DeliveryFailure>, reason: String, now: Timestamp) -> DeliveryFailure {
     let retry_at = now.saturating_add(LONGEST_RETRY_AFTER).unwrap_or(now);

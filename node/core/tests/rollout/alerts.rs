@@ -8,7 +8,7 @@ use relupd_core::format::Format;
 use relupd_core::notify::alerts::{self, HostReport, InstanceReport};
 use relupd_core::notify::debounce::Debounce;
 use relupd_core::serving::ProxyState;
-use relupd_core::state::webhook::Topic;
+use relupd_core::state::alert::{Alert, Topic};
 use relupd_core::words;
 use std::collections::BTreeMap;
 
@@ -73,14 +73,29 @@ fn each_lasting_incident_has_its_own_start_a_cause_and_an_end() {
 }
 
 #[test]
-fn before_format_15_an_alert_has_no_cause_and_no_end() {
+fn an_alert_is_not_proposed_until_the_cluster_has_its_format() {
     let mut leader = Leader::new();
-    leader.world.state.format = Format::OF_0_5;
+    let needs = Alert::ProxyDown { node: node(2) }.since();
+    leader.world.state.format = Format(needs.0 - 1);
     leader.pass(20, without_proxy());
-    leader.pass(20, None);
-    leader.pass(130, fine());
-    assert_eq!(leader.sent("all"), ["node n2 is unreachable"]);
-    assert!(leader.world.state.alerts.is_empty());
+    assert_eq!(leader.sent("all"), [""; 0]);
+    leader.world.state.format = needs;
+    leader.pass(20, without_proxy());
+    assert_eq!(leader.sent("all"), ["the proxy on n2 is down, since 00:00:20 UTC: nginx has its port"]);
+}
+
+#[test]
+fn unconnected_vms_are_one_alert_for_the_app() {
+    let world = World::settled(2, spec());
+    let report = || {
+        let instance = InstanceReport { is_unconnected: true, ..InstanceReport::default() };
+        HostReport { apps: [(app(), instance)].into(), full_disk: None }
+    };
+    let reachable = BTreeMap::from([(node(1), report()), (node(2), report())]);
+    let problems = alerts::current(&world.state, &reachable, Timestamp::UNIX_EPOCH);
+    let found: Vec<Alert> =
+        problems.into_keys().filter(|alert| alert.topic() == Topic::UnconnectedVms).collect();
+    assert_eq!(found, [Alert::UnconnectedVms { app: app() }]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::world::{World, node, spec};
 use jiff::Timestamp;
-use relupd_core::format::{FactOrText, Format};
+use relupd_core::format::FactOrText;
 use relupd_core::notify::message::WebhookMessage;
 use relupd_core::notify::progress::{DeliveryProgress, Post, PostFailure};
 use relupd_core::state::alert::Alert;
@@ -30,9 +30,9 @@ impl Leader {
         Self { world, progress: DeliveryProgress::default(), accepted: Vec::new() }
     }
 
-    /// Has an event for each name, in the format of 0.3.0.
+    /// Has an event for each name.
     fn with_alerts(is_chat: bool, names: impl IntoIterator<Item = String>) -> Self {
-        let mut leader = Self::new(World::in_format(Format::OF_0_3, 1, spec()), is_chat);
+        let mut leader = Self::new(World::empty(1, spec()), is_chat);
         let alerts = names.into_iter().map(|name| Alert::OperatorCertificate { name }).collect();
         leader.world.apply(Command::SetAlerts { alerts, starts: Vec::new() }).unwrap();
         leader
