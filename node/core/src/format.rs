@@ -32,6 +32,10 @@ impl Format {
     /// The format of 0.6.0.
     pub const OF_0_6: Self = Self(15);
 
+    /// The oldest format in which this daemon manages apps: that of the previous release. It still reads older ones, and
+    /// raises them to this one (`state::migrate`).
+    pub const OLDEST_LIVE: Self = Self(15);
+
     /// The format of 0.7.0.
     pub const OF_0_7: Self = Self(16);
 

@@ -349,6 +349,7 @@ impl HostContext {
 
     /// A handle for querying the app's VM.
     pub(super) fn vm(&self, app: &AppName) -> Result<AppVm, AnyError> {
+        self.cluster.state().require_live()?;
         self.open
             .get(app)
             .ok_or(message!("this node cannot manage the app"; hint: "see its daemon's log"))?;

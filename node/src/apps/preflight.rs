@@ -69,6 +69,7 @@ impl LocalResponder {
 #[async_trait]
 impl Responder for LocalResponder {
     async fn answer(&self, question: &PreflightQuestion, finished: &FinishedChecks) -> PreflightAnswer {
+        self.node.cluster.state().require_live().map_err(|rejection| Message::of(&rejection))?;
         let state = self.planned_state(question.proposed_in).await?;
         let app = state.apps.get(&question.app);
         let app =

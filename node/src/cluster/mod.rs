@@ -12,7 +12,7 @@ use crate::config::Settings;
 use crate::telemetry::Metrics;
 use async_trait::async_trait;
 use bytes::Bytes;
-use relupd_core::format::{Change, Format};
+use relupd_core::format::Format;
 use relupd_core::ids::{CommandId, NodeId, RaftId};
 use relupd_core::spec::NodeVariables;
 use relupd_core::state::actor::Actor;
@@ -24,7 +24,9 @@ use relupd_raft::{
     voters,
 };
 use relupd_sys::clock::{Monotonic, monotonic, wall};
+use relupd_sys::program::program;
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -115,14 +117,21 @@ impl Cluster {
         self.consensus.states()
     }
 
+    /// Returns once the cluster's format is one in which this daemon manages apps. Never returns if consensus stops first.
+    pub(crate) async fn until_live(self) {
+        if self.states().wait_for(|state| state.is_live()).await.is_err() {
+            pending::<()>().await;
+        }
+    }
+
     /// Commits a command through the leader and waits until it is applied locally. Fails without a quorum; a rejection
     /// by the state machine is an outcome, not an error.
     pub async fn propose(&self, actor: Actor, command: Command) -> Result<Outcome, ProposeError> {
         let state = self.state();
-        if let Err(rejection) = state.refuse_newer(&command) {
-            return Ok(Err(rejection));
-        }
-        let command = command.written_in(&state);
+        let command = match state.proposable(command) {
+            Ok(command) => command,
+            Err(rejection) => return Ok(Err(rejection)),
+        };
         let entry = Entry { id: new_command_id(), actor, at: wall(), command };
         let began = monotonic();
         let proposed = self.consensus.propose(entry.encode(state.format).into()).await;
@@ -203,6 +212,17 @@ pub fn raft_members(state: &Arc<ClusterState>) -> Vec<voters::RaftNode> {
             drained: node.drain.is_some(),
         })
         .collect()
+}
+
+/// The command by which a node reports its settings, its version, and the newest format that it `reads`.
+pub(crate) fn description(settings: &Settings, node: NodeId, reads: Format) -> Command {
+    Command::DescribeNode {
+        node,
+        address: settings.listen,
+        labels: settings.labels.clone(),
+        daemon_version: program().version.clone(),
+        reads,
+    }
 }
 
 /// This node's variables, which an app's spec may refer to.
@@ -371,7 +391,7 @@ impl StateMachine for Replicated {
     }
 
     fn allows_journal(&self) -> bool {
-        self.state.format.has(Change::Journal)
+        self.state.is_live()
     }
 }
 

@@ -193,6 +193,8 @@ impl RunningMember {
         let (waits, waits_seen) = watch::channel(Waits::new());
         let contact = QuorumContact::new();
         let tasks = Supervisor::default();
+        // Whatever concerns apps or the proxy waits until an old cluster has been raised.
+        let live = tasks.after(cluster.clone().until_live());
         tasks.spawn_finite("consensus", watch_exit(exit, ended.clone(), daemon.failed.clone()));
         tasks.spawn_essential("peer addresses", follow(cluster.states(), addresses.clone()));
         let removed = CancellationToken::new();
@@ -221,7 +223,7 @@ impl RunningMember {
             open: open.clone(),
             told,
         };
-        tasks.spawn_restarting("release cleanup", cleaner, ReleaseCleaner::run);
+        live.spawn_restarting("release cleanup", cleaner, ReleaseCleaner::run);
         let facts = HostFacts {
             cluster: cluster.clone(),
             settings: Arc::clone(settings),
@@ -243,14 +245,14 @@ impl RunningMember {
             "voters",
             keep_voters(consensus.clone(), raft_members, voter_settings(settings)),
         );
-        tasks.spawn_restarting(
+        live.spawn_restarting(
             "reconciler",
             (cluster.clone(), Arc::clone(&releases), waits),
             |(cluster, releases, waits)| reconciler::run(cluster, releases, waits),
         );
         let notifier = Notifier { cluster: cluster.clone(), signer: signer.clone(), gossip: gossip.views() };
-        tasks.spawn_restarting("notifier", notifier, Notifier::run);
-        tasks.spawn_restarting(
+        live.spawn_restarting("notifier", notifier, Notifier::run);
+        live.spawn_restarting(
             "HTTPS certificates",
             (cluster.clone(), secrets.clone()),
             |(cluster, secrets)| https::run(Issuer::new(cluster, secrets)),
@@ -258,7 +260,7 @@ impl RunningMember {
         let (loops, redirect_loops) = watch::channel(Vec::new());
         // A proxy with its own address serves no HTTPS, and so never redirects to it.
         if settings.proxy_listen.is_none() {
-            tasks.spawn_restarting("redirect loops", (cluster.clone(), loops), |(cluster, loops)| {
+            live.spawn_restarting("redirect loops", (cluster.clone(), loops), |(cluster, loops)| {
                 find_loops(cluster, loops)
             });
         }
@@ -279,11 +281,11 @@ impl RunningMember {
             open: open.clone(),
         };
         tasks.spawn_restarting("upkeep", upkeep, Upkeep::run);
-        tasks.spawn_restarting("plan cleanup", placement, PlanPlacement::clean_up);
+        live.spawn_restarting("plan cleanup", placement, PlanPlacement::clean_up);
         let meter = SharedMeter::default();
-        proxy.start(&tasks, &cluster, &meter);
+        proxy.start(&live, &cluster, &meter);
         let (outdated, outdated_apps) = watch::channel(OutdatedApps::new());
-        tasks.spawn_restarting(
+        live.spawn_restarting(
             "address change",
             (cluster.clone(), settings.listen.ip(), open.clone(), outdated),
             |(cluster, address, open, outdated)| restart_outdated_apps(cluster, address, open, outdated),
@@ -302,16 +304,16 @@ impl RunningMember {
         let host = Arc::new(HostContext::new(node, monitoring, bus, contact, open, troubles, inspected));
         let queries = QueryRouter::new(cluster.me(), host.clone(), peers, access.clone());
         transport.register(Protocol::Apps, Arc::new(queries.clone()));
-        tasks.spawn_restarting("rollout tasks", Arc::clone(&host), run_tasks);
-        tasks.spawn_restarting("metering", (Arc::clone(&host), daemon.metrics.clone()), |(host, metrics)| {
+        live.spawn_restarting("rollout tasks", Arc::clone(&host), run_tasks);
+        live.spawn_restarting("metering", (Arc::clone(&host), daemon.metrics.clone()), |(host, metrics)| {
             meter_apps(host, metrics)
         });
-        tasks.spawn_restarting(
+        live.spawn_restarting(
             "site watcher",
             (cluster.clone(), queries.clone(), gossip.views()),
             |(cluster, queries, gossip)| watch_sites(cluster, queries, gossip),
         );
-        tasks.spawn_essential("agents", agent::run(host));
+        live.spawn_essential("agents", agent::run(host));
         let handles = MemberHandles {
             cluster,
             signer,

@@ -5,7 +5,7 @@
 //! member opens the state file. It is idempotent, so a crash does no harm.
 
 use super::context::state_file;
-use crate::cluster::{Replicated, new_command_id};
+use crate::cluster::{Replicated, description, new_command_id};
 use crate::config::Settings;
 use data_encoding::BASE64;
 use jiff::Timestamp;
@@ -149,6 +149,9 @@ pub enum RecoverError {
         #[source]
         source: MachineError,
     },
+    #[error("cannot raise the format of the recovered state")]
+    #[diagnostic(forward(0))]
+    Raise(#[source] MachineError),
 }
 
 /// Saves the request until the next start.
@@ -165,6 +168,7 @@ pub(crate) fn carry_out(settings: &Settings, cluster: ClusterId, me: NodeId) -> 
     let machine = Replicated::new(ClusterState::awaited(cluster));
     let mut recovery = Recovery::read(&state_file(settings), cluster, me, machine)?;
     remove_lost(recovery.machine(), &request)?;
+    raise_old_format(recovery.machine(), settings, me, &request.actor).map_err(RecoverError::Raise)?;
     let state = recovery.machine().view();
     recovery.finish(state.present_nodes().map(|node| node.raft_id))?;
     let lost = state.nodes.values().filter(|node| request.lost.contains(&node.id)).map(Arc::as_ref);
@@ -175,11 +179,30 @@ pub(crate) fn carry_out(settings: &Settings, cluster: ClusterId, me: NodeId) -> 
 fn remove_lost(machine: &mut Replicated, request: &RecoveryRequest) -> Result<(), RecoverError> {
     let state = machine.view();
     for node in request.lost.iter().copied().filter(|node| state.present(*node).is_ok()) {
-        let command = Command::RemoveNode { node, unavailable: None };
-        let entry = Entry { id: new_command_id(), actor: request.actor.clone(), at: wall(), command };
-        let removed = machine.apply(0, &entry.encode(state.format)).and_then(|outcome| Ok(outcome?));
+        let removed = apply(machine, &request.actor, Command::RemoveNode { node, unavailable: None });
         removed.map_err(|source| RecoverError::Remove { node, source })?;
     }
+    Ok(())
+}
+
+/// Raises an old format if no other node is in the way, so that the recovered cluster takes commands from its start.
+fn raise_old_format(
+    machine: &mut Replicated,
+    settings: &Settings,
+    me: NodeId,
+    actor: &Actor,
+) -> Result<(), MachineError> {
+    if machine.view().is_live() {
+        return Ok(());
+    }
+    apply(machine, actor, description(settings, me, Format::NEWEST))?;
+    machine.view().automatic_raise().map_or(Ok(()), |raise| apply(machine, actor, raise))
+}
+
+/// Applies a command outside the log. The recovered state replaces that of every other node, so none can diverge.
+fn apply(machine: &mut Replicated, actor: &Actor, command: Command) -> Result<(), MachineError> {
+    let entry = Entry { id: new_command_id(), actor: actor.clone(), at: wall(), command };
+    machine.apply_decoded(Arc::new(entry))?;
     Ok(())
 }
 

@@ -109,6 +109,8 @@ pub struct Supervisor {
     tasks: TaskTracker,
     failures: Failures,
     timing: Timing,
+    /// Tasks take their first step only after this.
+    start: Option<CancellationToken>,
 }
 
 impl Default for Supervisor {
@@ -120,7 +122,33 @@ impl Default for Supervisor {
 impl Supervisor {
     fn new(failures: Failures, timing: Timing) -> Self {
         let stop = CancellationToken::new();
-        Self { guard: stop.clone().drop_guard(), stop, tasks: TaskTracker::new(), failures, timing }
+        Self {
+            guard: stop.clone().drop_guard(),
+            stop,
+            tasks: TaskTracker::new(),
+            failures,
+            timing,
+            start: None,
+        }
+    }
+
+    /// Returns a handle whose tasks start only once `ready` has returned. They belong to this supervisor, and stop with it.
+    #[must_use]
+    pub fn after(&self, ready: impl Future<Output = ()> + Send + 'static) -> Self {
+        let start = CancellationToken::new();
+        let starter = start.clone();
+        self.spawn(async move {
+            ready.await;
+            starter.cancel();
+        });
+        Self {
+            stop: self.stop.clone(),
+            guard: CancellationToken::new().drop_guard(),
+            tasks: self.tasks.clone(),
+            failures: self.failures.clone(),
+            timing: self.timing,
+            start: Some(start),
+        }
     }
 
     /// Runs a loop that the quorum or an agent needs, or that cannot be built again. If it panics or returns, the
@@ -162,8 +190,14 @@ impl Supervisor {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.stop.clone();
+        let (stop, start) = (self.stop.clone(), self.start.clone());
         let task = Box::pin(task);
+        let task = async move {
+            if let Some(start) = start {
+                start.cancelled().await;
+            }
+            task.await;
+        };
         self.tasks.spawn(async move {
             tokio::select! {
                 // A stopped task must not take another step.
@@ -498,5 +532,26 @@ mod tests {
         let (sender, mut receiver) = mpsc::channel(1);
         assert!(timeout(SOON, on_thread("reports", hold(sender))).await.is_err());
         assert_eq!(receiver.recv().await, None);
+    }
+
+    #[tokio::test]
+    async fn deferred_tasks_wait_for_their_condition_and_stop_with_their_owner() {
+        let (owner, ready) = (Supervisor::default(), CancellationToken::new());
+        let (started, stopped) = (CancellationToken::new(), CancellationToken::new());
+        let (starting, stopping) = (started.clone(), stopped.clone().drop_guard());
+        owner.after(ready.clone().cancelled_owned()).spawn_finite("deferred", async move {
+            let _stopping = stopping;
+            starting.cancel();
+            pending::<()>().await;
+        });
+        for _ in 0..10 {
+            tokio::task::yield_now().await;
+        }
+        assert!(!started.is_cancelled());
+        ready.cancel();
+        started.cancelled().await;
+        assert!(!stopped.is_cancelled());
+        owner.stop().await;
+        assert!(stopped.is_cancelled());
     }
 }

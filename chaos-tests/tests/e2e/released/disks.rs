@@ -5,6 +5,7 @@ use chaos_tests::artifacts::Binaries;
 use chaos_tests::ctl::Ctl;
 use chaos_tests::{cluster, wait};
 use jiff::Timestamp;
+use relupd_core::format::Format;
 use serde_json::{Value, json};
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -129,21 +130,32 @@ impl Disks {
         self.daemons.push(daemon.spawn().unwrap());
     }
 
-    /// Returns relupctl on the first node, once all three are alive and have a leader.
+    /// Starts all three nodes. Returns relupctl on the first, once they are alive and have raised an old format.
     pub(super) async fn start_all(&mut self) -> Ctl {
-        (1..=3).for_each(|number| self.start(number));
-        let ctl = self.ctl();
+        let ctl = self.start_some(&[1, 2, 3]).await;
+        wait_until_live(&ctl).await;
+        ctl
+    }
+
+    /// Starts these nodes. Returns relupctl on the first of them, once they are alive and have a leader.
+    pub(super) async fn start_some(&mut self, numbers: &[u8]) -> Ctl {
+        numbers.iter().for_each(|number| self.start(*number));
+        let ctl = self.ctl_on(numbers[0]);
         let alive = async || {
             let status = ctl.status().await?.cluster;
             let alive = status.nodes.iter().filter(|node| node.liveness == "alive").count();
-            Ok((alive == 3 && !status.leader.is_empty()).then_some(()))
+            Ok((alive == numbers.len() && !status.leader.is_empty()).then_some(()))
         };
-        wait::until("three nodes are alive", PATIENCE, alive).await.unwrap();
+        wait::until("the nodes are alive", PATIENCE, alive).await.unwrap();
         ctl
     }
 
     pub(super) fn ctl(&self) -> Ctl {
-        Ctl::new(&Binaries::of_this_build().unwrap().relupctl, &self.node(1).join("run/relupd.sock"))
+        self.ctl_on(1)
+    }
+
+    fn ctl_on(&self, number: u8) -> Ctl {
+        Ctl::new(&Binaries::of_this_build().unwrap().relupctl, &self.node(number).join("run/relupd.sock"))
     }
 
     /// Returns relupctl with the daemons' clock, because with an identity it checks certificates.
@@ -161,6 +173,16 @@ impl Disks {
         }
         cluster::clean_up(&self.cluster);
     }
+}
+
+/// Waits for the automatic raise, and checks that it has kept the fallback to the previous release.
+pub(super) async fn wait_until_live(ctl: &Ctl) {
+    let live = u64::from(Format::OLDEST_LIVE.0);
+    let raised = async || {
+        let status: Value = ctl.json(&["status"]).await?;
+        Ok(status["cluster"]["format"].as_u64().filter(|format| *format >= live))
+    };
+    assert_eq!(wait::until("the format is raised", PATIENCE, raised).await.unwrap(), live);
 }
 
 impl Drop for Disks {

@@ -3,6 +3,7 @@
 mod answers;
 mod disks;
 mod needs_hosts;
+mod paused;
 
 use crate::support::assert_says;
 use answers::{
@@ -13,7 +14,8 @@ use chaos_tests::choir::Choir;
 use chaos_tests::ctl::Ctl;
 use chaos_tests::wait;
 use chaos_tests::witness::AppSnapshot;
-use disks::{Disks, FOLDER};
+use disks::{Disks, FOLDER, wait_until_live};
+use paused::{Ending, expect_paused_rollout_to_end};
 use serde_json::Value;
 use std::fs;
 use std::net::SocketAddr;
@@ -76,6 +78,7 @@ async fn restore_with(disks: &mut Disks, arguments: &[&str]) {
     run_when_ready(&ctl, &[&["cluster", "restore"], arguments].concat()).await;
     let leads = async || Ok((!ctl.status().await?.cluster.leader.is_empty()).then_some(()));
     wait::until("the node leads", PATIENCE, leads).await.unwrap();
+    wait_until_live(&ctl).await;
     forget_recorded_relups();
     expect_recorded_answers(&ctl, &LISTS).await;
 }
@@ -119,11 +122,11 @@ async fn wait_until_healthy(ctl: &Ctl, app: &str, nodes: &[u8]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn disks_of_0_1_0_are_read_completely_before_and_after_the_raise() {
     let mut disks = of_0_1_0("three");
+    add_old_gates_to_recorded_spec();
     let ctl = disks.start_all().await;
     let questions = [&LISTS[..], &LIVE_VIEWS].concat();
     expect_recorded_answers(&ctl, &questions).await;
     run_when_ready(&ctl, &["cluster", "raise-format", "--yes"]).await;
-    add_old_gates_to_recorded_spec();
     expect_recorded_answers(&ctl, &questions).await;
     restore_backup(&mut disks).await;
 }
@@ -142,6 +145,7 @@ async fn a_rollout_that_0_1_0_left_unfinished_ends() {
 async fn disks_of_0_2_0_keep_their_lists_secrets_and_tls_peers() {
     let mut disks = of_0_2_0("three");
     reword_recorded_events();
+    add_old_gates_to_recorded_spec();
     let ctl = disks.start_all().await;
     let questions = [&LISTS[..], &LIVE_VIEWS, &LISTS_SINCE_0_2_0].concat();
     expect_recorded_answers(&ctl, &questions).await;
@@ -157,25 +161,6 @@ async fn disks_of_0_2_0_keep_their_lists_secrets_and_tls_peers() {
     run_when_ready(&ctl, &["cluster", "raise-format", "--yes"]).await;
     expect_recorded_answers(&ctl, &["operator list", "quarantine list", "release list"]).await;
     restore_backup(&mut disks).await;
-}
-
-/// The state machine of format 11 accepts both drains, so the daemon has to take them one at a time.
-#[tokio::test(flavor = "multi_thread")]
-async fn of_two_voters_that_one_daemon_drains_at_once_in_format_11_one_is_refused() {
-    let mut disks = of_0_2_0("three");
-    let ctl = disks.start_all().await;
-    let drain = async |node| ctl.try_run(&["node", "drain", node, "--keep-apps"]).await.unwrap();
-    let mut drained = "web-3";
-    for _ in 0..5 {
-        run_when_ready(&ctl, &["node", "undrain", drained]).await;
-        // A voter that has only just started may not count yet.
-        run_when_ready(&ctl, &["node", "drain", "web-2", "--keep-apps"]).await;
-        ctl.run(&["node", "undrain", "web-2"]).await.unwrap();
-
-        let (second, third) = tokio::join!(drain("web-2"), drain("web-3"));
-        assert_ne!(second.code == 0, third.code == 0, "{second:?} {third:?}");
-        drained = if second.code == 0 { "web-2" } else { "web-3" };
-    }
 }
 
 /// The power failed while the canary baked, and a reboot fails a trial.
@@ -203,6 +188,7 @@ async fn a_rollout_that_0_2_0_left_unfinished_ends_and_can_be_repeated() {
 async fn disks_of_0_3_0_keep_their_lists_secrets_and_tls_peers_before_and_after_the_raise() {
     let mut disks = of_0_3_0("three");
     reword_recorded_events();
+    add_old_gates_to_recorded_spec();
     let ctl = disks.start_all().await;
     let questions = [&LISTS[..], &LIVE_VIEWS, &LISTS_SINCE_0_2_0, &LISTS_SINCE_0_3_0].concat();
     expect_recorded_answers(&ctl, &questions).await;
@@ -212,7 +198,6 @@ async fn disks_of_0_3_0_keep_their_lists_secrets_and_tls_peers_before_and_after_
     assert!(AppSnapshot::take(address(3, 18080)).await.is_err(), "the drained node runs its app");
 
     run_when_ready(&ctl, &["cluster", "raise-format", "--yes"]).await;
-    add_old_gates_to_recorded_spec();
     expect_recorded_answers(&ctl, &questions).await;
     let rollback = ctl.roll_by(&["rollback", "shop"]).await.unwrap().summary;
     assert_eq!(rollback.phase, "completed", "{}", rollback.reason);
@@ -277,6 +262,27 @@ async fn a_rollout_that_0_3_0_left_unfinished_ends_and_can_be_repeated() {
     expect_rollback_and_repeat(of_0_3_0("midway"), "r8", "2026-12-29T07:41:24.873864423Z").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollout_that_0_1_0_paused_can_be_resumed_or_aborted_after_the_raise() {
+    // The archive has no releases, so the remaining nodes cannot be upgraded.
+    expect_paused_rollout_to_end(of_0_1_0("midway"), "r4", Ending::ResumedWithoutReleases).await;
+    expect_paused_rollout_to_end(of_0_1_0("midway"), "r4", Ending::AbortedWithoutReleases).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollout_that_0_2_0_paused_can_be_resumed_or_aborted_after_the_raise() {
+    for ending in [Ending::Resumed, Ending::Aborted] {
+        expect_paused_rollout_to_end(of_0_2_0("midway"), "r6", ending).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollout_that_0_3_0_paused_can_be_resumed_or_aborted_after_the_raise() {
+    for ending in [Ending::Resumed, Ending::Aborted] {
+        expect_paused_rollout_to_end(of_0_3_0("midway"), "r8", ending).await;
+    }
+}
+
 /// Unpacks a cluster that an earlier version created, and that 0.6.0 has run since.
 fn upgraded_to_0_6_0(archive: &str) -> Disks {
     let disks = Disks::unpack(archive, "three", "2027-01-08T17:00:00Z");
@@ -305,6 +311,7 @@ async fn a_cluster_that_0_6_0_raised_from_format_1_keeps_its_lists_and_can_roll_
 async fn a_cluster_that_0_6_0_ran_in_format_11_keeps_its_lists_secrets_and_tls_peers() {
     let mut disks = upgraded_to_0_6_0("0.6.0-in-format-11.tar.xz");
     disks.set_clock_of("choir");
+    add_old_gates_to_recorded_spec();
     let ctl = disks.start_all().await;
     let questions = [&LISTS[..], &LIVE_VIEWS, &LISTS_SINCE_0_2_0].concat();
     expect_recorded_answers(&ctl, &questions).await;

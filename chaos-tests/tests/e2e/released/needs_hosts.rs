@@ -3,6 +3,7 @@
 
 use super::answers::{correct_recorded_spec, expect_recorded_answers, reword_recorded_events};
 use super::disks::{Disks, FOLDER};
+use super::paused::{Ending, expect_paused_rollout_to_end};
 use super::{
     LISTS, LISTS_SINCE_0_2_0, LISTS_SINCE_0_3_0, LIVE_VIEWS, PATIENCE, address,
     expect_freeze_and_undelivered_events, expect_rollback_and_repeat, expect_shop, expect_tls_peers,
@@ -216,25 +217,28 @@ async fn expect_keys_of_0_5_0(ctl: &Ctl, moment: &str) {
     ctl.run(&["app", "maintenance", "on", "hello"]).await.unwrap();
 }
 
+/// Checks what the disks of 0.5.0 and 0.6.0 have in common. `moment` is as for [`expect_keys_of_0_5_0`].
+async fn expect_recorded_cluster(disks: &Disks, moment: &str) {
+    let ctl = disks.ctl();
+    let questions = [&LISTS[..], &LIVE_VIEWS, &LISTS_SINCE_0_2_0, &LISTS_SINCE_0_3_0].concat();
+    expect_recorded_answers(&ctl, &questions).await;
+    expect_shop(&[1, 2], "0.2.0", "second-password").await;
+    expect_tls_peers(disks, &[1, 2]).await;
+    expect_recorded_certificates(&ctl).await;
+    expect_site_as_recorded(&ctl).await;
+    expect_keys_of_0_5_0(&ctl, moment).await;
+}
+
 #[test]
 fn disks_of_0_5_0_keep_their_lists_secrets_and_new_keys_before_and_after_the_raise() {
     in_network_namespace(async || {
         let mut disks = of_0_5_0("three");
         start_service().await;
         let ctl = disks.start_all().await;
-        let questions = [&LISTS[..], &LIVE_VIEWS, &LISTS_SINCE_0_2_0, &LISTS_SINCE_0_3_0].concat();
-        expect_recorded_answers(&ctl, &questions).await;
-        expect_shop(&[1, 2], "0.2.0", "second-password").await;
-        expect_tls_peers(&disks, &[1, 2]).await;
-        expect_recorded_certificates(&ctl).await;
-        expect_site_as_recorded(&ctl).await;
-        expect_keys_of_0_5_0(&ctl, "before").await;
+        expect_recorded_cluster(&disks, "before").await;
 
         run_when_ready(&ctl, &["cluster", "raise-format", "--yes"]).await;
-        expect_recorded_answers(&ctl, &questions).await;
-        expect_recorded_certificates(&ctl).await;
-        expect_site_as_recorded(&ctl).await;
-        expect_keys_of_0_5_0(&ctl, "after").await;
+        expect_recorded_cluster(&disks, "after").await;
         expect_rollbacks(&ctl).await;
         restore_backup(&mut disks).await;
     });
@@ -278,19 +282,11 @@ fn disks_of_0_6_0_keep_their_lists_secrets_and_new_keys_before_and_after_the_rai
         let mut disks = of_0_6_0("three");
         start_service().await;
         let ctl = disks.start_all().await;
-        let questions = [&LISTS[..], &LIVE_VIEWS, &LISTS_SINCE_0_2_0, &LISTS_SINCE_0_3_0].concat();
-        expect_recorded_answers(&ctl, &questions).await;
-        expect_shop(&[1, 2], "0.2.0", "second-password").await;
-        expect_tls_peers(&disks, &[1, 2]).await;
-        expect_recorded_certificates(&ctl).await;
-        expect_site_as_recorded(&ctl).await;
-        expect_keys_of_0_5_0(&ctl, "before").await;
+        expect_recorded_cluster(&disks, "before").await;
         expect_keys_of_0_6_0(&disks).await;
 
         run_when_ready(&ctl, &["cluster", "raise-format", "--yes"]).await;
-        expect_recorded_answers(&ctl, &questions).await;
-        expect_recorded_certificates(&ctl).await;
-        expect_site_as_recorded(&ctl).await;
+        expect_recorded_cluster(&disks, "after").await;
         expect_keys_of_0_6_0(&disks).await;
         expect_rollbacks(&ctl).await;
         restore_backup(&mut disks).await;
@@ -303,5 +299,32 @@ fn disks_of_0_6_0_keep_their_lists_secrets_and_new_keys_before_and_after_the_rai
 fn a_rollout_that_0_6_0_left_unfinished_ends_and_can_be_repeated() {
     in_network_namespace(async || {
         expect_rollback_and_repeat(of_0_6_0("midway"), "r8", "2027-01-08T15:40:34.815378632Z").await;
+    });
+}
+
+#[test]
+fn a_rollout_that_0_4_0_paused_can_be_resumed_or_aborted_after_the_raise() {
+    in_network_namespace(async || {
+        for ending in [Ending::Resumed, Ending::Aborted] {
+            expect_paused_rollout_to_end(of_0_4_0("midway"), "r8", ending).await;
+        }
+    });
+}
+
+#[test]
+fn a_rollout_that_0_5_0_paused_can_be_resumed_or_aborted_after_the_raise() {
+    in_network_namespace(async || {
+        for ending in [Ending::Resumed, Ending::Aborted] {
+            expect_paused_rollout_to_end(of_0_5_0("midway"), "r8", ending).await;
+        }
+    });
+}
+
+#[test]
+fn a_rollout_that_0_6_0_paused_can_be_resumed_or_aborted() {
+    in_network_namespace(async || {
+        for ending in [Ending::Resumed, Ending::Aborted] {
+            expect_paused_rollout_to_end(of_0_6_0("midway"), "r8", ending).await;
+        }
     });
 }

@@ -39,8 +39,10 @@ impl ClusterState {
         let keys = seals.then(|| self.signers(voters)).into_iter().flatten().filter(move |node| !holds(node));
         let secrets = (!self.unsealed(me, leader, voters).is_empty()).then_some(Duty::SealSecrets);
         let renewals = signs.then(|| self.present_nodes()).into_iter().flatten();
-        let apps = self.apps.values().filter(move |app| signs && self.uncertified(app, now).next().is_some());
-        let rotation = leads.then(|| self.next_move(me, voters, now)).flatten();
+        let certifies = signs && self.is_live();
+        let apps =
+            self.apps.values().filter(move |app| certifies && self.uncertified(app, now).next().is_some());
+        let rotation = (leads && self.is_live()).then(|| self.next_move(me, voters, now)).flatten();
         keys.map(Duty::SealKey)
             .chain(secrets)
             .chain(renewals.filter_map(|node| Some(Duty::Renew(node, node.renewal.as_ref()?))))

@@ -26,6 +26,7 @@ pub mod key_access;
 pub mod late_crash;
 mod legality;
 mod limited_keys;
+mod migrate;
 pub mod node;
 mod plan;
 pub mod proposer;

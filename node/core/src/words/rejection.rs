@@ -2,6 +2,7 @@
 
 use super::failure::failure;
 use super::names::{Ids, Names, list};
+use crate::format::Format;
 use crate::state::rejection::{BadToken, Rejection, RolloutAction, SpecLock, Superseded};
 use crate::state::release::Need;
 use crate::state::rollout::Phase;
@@ -248,6 +249,10 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> Message {
         Rejection::StaleGeneration { node, reported, newest: _ } => {
             message!("node {} reported on order {reported}, which is not its latest order", name(*node))
         }
+        Rejection::FormatNotRaised { format, .. } if *format < Format::OLDEST_LIVE => message!(
+            "this node manages no apps and makes no changes while the cluster uses format {format}";
+            hint: "`relupctl status` shows what it is waiting for"
+        ),
         Rejection::FormatNotRaised { needs, format } => message!(
             "this requires format {needs}, but the cluster uses format {format}";
             hint: "upgrade relupd on every node, then run `relupctl cluster raise-format`"

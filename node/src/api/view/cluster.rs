@@ -183,12 +183,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState, tolerance: Message) -> V
     notes.extend(app_notes(state));
     notes.extend(super::libraries::notes(state, input.observed));
     notes.extend(versions(input, state));
-    if let Some(next) = state.next_format() {
-        notes.push(message!(
-            "every daemon supports format {next}, but the cluster uses format {}", state.format;
-            hint: "run `relupctl cluster raise-format` once you are sure that you will not downgrade relupd"
-        ));
-    }
+    notes.extend(super::format::note(state, input.observed));
     notes
 }
 

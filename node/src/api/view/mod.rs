@@ -7,6 +7,7 @@ mod certificates;
 pub(crate) mod cluster;
 mod distribution;
 mod failover;
+mod format;
 pub(crate) mod gates;
 mod instances;
 pub(crate) mod labels;

@@ -1,5 +1,5 @@
-//! A member's routine maintenance: it reports its settings, looks after its own keys, signs and seals for other nodes,
-//! and ends expired drains.
+//! A member's routine maintenance: it reports its settings, raises an old format, looks after its own keys, signs and
+//! seals for other nodes, and ends expired drains.
 
 mod context;
 mod identity;
@@ -11,12 +11,14 @@ pub(super) use context::Upkeep;
 pub(super) use identity::OwnIdentity;
 pub(super) use rejoin::{Rejoiner, RequestedBy};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, description};
+use crate::upgrade::Progress;
 use context::{INTERVAL, RETRY};
 use relupd_core::chain;
 use relupd_core::format::Format;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
+use relupd_core::state::actor::Actor;
 use relupd_core::state::authority::Authority;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::NodeRecord;
@@ -52,7 +54,7 @@ impl Upkeep {
                 self.end_drains(&state).await;
             }
         };
-        tokio::join!(self.describe(), follow, renew, serve);
+        tokio::join!(self.describe(), self.raise_old_format(), follow, renew, serve);
     }
 
     /// Reports this node's settings to the cluster once, retrying until it succeeds.
@@ -87,24 +89,39 @@ impl Upkeep {
             }
             let state = self.cluster.state();
             let Some(record) = state.nodes.get(&me) else { return };
-            let version = program().version.as_str();
             let settings = &self.node.node;
-            if record.address == settings.listen
+            // A host on trial may be put back to its previous relupd, so the automatic raise must wait for it.
+            let is_on_trial = !state.is_live()
+                && Progress::read(&settings.upgrade.directory).is_some_and(|last| last.phase.is_unfinished());
+            let reads = if is_on_trial { record.reads } else { Format::NEWEST };
+            let is_known = record.address == settings.listen
                 && record.labels == record.labels_from(&settings.labels)
-                && record.daemon_version == version
-                && record.reads == Format::NEWEST
-            {
+                && record.daemon_version == program().version
+                && record.reads == reads;
+            let is_reported = is_known || self.propose(description(settings, me, reads)).await.is_ok();
+            if is_reported && !is_on_trial {
                 return;
             }
-            let command = Command::DescribeNode {
-                node: me,
-                address: settings.listen,
-                labels: settings.labels.clone(),
-                daemon_version: version.to_owned(),
-                reads: Format::NEWEST,
-            };
-            if self.propose(command).await.is_ok() {
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    /// Raises a cluster that is not live, as soon as every node reads the oldest live format.
+    async fn raise_old_format(&self) {
+        let (mut states, node) = (self.cluster.states(), self.cluster.me());
+        let is_decided = |state: &Arc<ClusterState>| state.is_live() || state.automatic_raise().is_some();
+        while states.wait_for(is_decided).await.is_ok() {
+            if self.cluster.state().is_live() {
                 return;
+            }
+            // The local state may predate another node's raise.
+            if self.cluster.read_barrier().await.is_ok()
+                && let Some(raise) = self.cluster.state().automatic_raise()
+            {
+                let actor = Actor::Local { node, uid: rustix::process::geteuid().as_raw() };
+                if let Ok(Ok(_)) = self.cluster.propose(actor, raise).await {
+                    tracing::info!(format = %Format::OLDEST_LIVE, "raised the cluster's format");
+                }
             }
             tokio::time::sleep(RETRY).await;
         }
@@ -114,7 +131,7 @@ impl Upkeep {
     async fn end_drains(&self, state: &ClusterState) {
         let now = wall();
         for node in state.present_nodes() {
-            if !self.leads() {
+            if !self.leads() || !state.is_live() {
                 continue;
             }
             let due = node.drain.as_ref().and_then(|drain| drain.until).filter(|until| *until <= now);

@@ -8,7 +8,6 @@ use super::context::{INTERVAL, RETRY, Upkeep};
 use super::identity::{following, is_postdated, is_recorded};
 use crate::apps::peer_lists;
 use relupd_core::AnyError;
-use relupd_core::format::Change;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::command::Command;
@@ -85,7 +84,7 @@ impl Upkeep {
         }
         let record = state.present(me).ok()?;
         let membership = self.cluster.raft_status().membership;
-        if state.format.has(Change::Rotation)
+        if state.is_live()
             && membership.outgoing.is_empty()
             && let Some(kept) = state.to_rekey(me, &membership.voters)
         {
@@ -115,7 +114,7 @@ impl Upkeep {
     }
 
     fn awaited_in<'a>(&self, state: &'a ClusterState) -> Option<&'a Rotation> {
-        if state.pending_nodes().contains(&self.cluster.me()) {
+        if state.is_live() && state.pending_nodes().contains(&self.cluster.me()) {
             state.authority.rotation.as_ref()
         } else {
             None
