@@ -54,11 +54,7 @@ pub(super) fn base_image(dockerfile: &str, tool: Tool) -> Result<String, String>
 }
 
 fn stages(dockerfile: &str) -> Vec<Stage> {
-    let lines = dockerfile
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty() && !line.starts_with('#'));
+    let lines = dockerfile.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let text = Vec::from_iter(lines).join("\n").replace("\\\n", " ");
     let (mut arguments, mut stages) = (BTreeMap::new(), Vec::<Stage>::new());
     for line in text.lines() {

@@ -1,6 +1,7 @@
 //! The build tools, and the shell commands with which each makes a release.
 
 use crate::error::Context as _;
+use relupd_release::saved;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -196,7 +197,7 @@ fn unless_fetched(fetch: &str) -> String {
 
 /// The text of a source file, with empty lines in place of its comment lines; empty if it cannot be read.
 pub(crate) fn code_of(path: &Path) -> String {
-    let text = String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
+    let text = saved::lossy_text(&fs::read(path).unwrap_or_default());
     let comment = match path.extension().and_then(|end| end.to_str()) {
         Some("config" | "erl" | "script" | "src") => "%",
         Some("gleam") => "//",
@@ -260,6 +261,14 @@ mod tests {
         ] {
             assert_eq!(fetches_after(change), expected, "{change}");
         }
+    }
+
+    #[test]
+    fn a_byte_order_mark_and_windows_line_endings_do_not_change_the_code() {
+        let project = tempfile::tempdir().unwrap();
+        let path = project.path().join("Dockerfile");
+        fs::write(&path, "\u{feff}# syntax\r\nFROM erlang:27\r\n").unwrap();
+        assert_eq!(code_of(&path), "\nFROM erlang:27\n");
     }
 
     #[test]

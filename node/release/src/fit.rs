@@ -91,7 +91,11 @@ pub fn arguments_path(manifest: &Manifest) -> String {
 pub fn check_arguments(path: &str, content: &[u8]) -> Result<(), UnbootableRelease> {
     let unfit = |line, why| Err(UnbootableRelease::Arguments { path: path.to_owned(), line, why });
     if content.contains(&0) {
-        return unfit(1, "the file is UTF-16: save it as UTF-8 without a byte-order mark".to_owned());
+        return unfit(
+            1,
+            "the file contains a NUL byte, as UTF-16 does: save it as UTF-8 without a byte-order mark"
+                .to_owned(),
+        );
     }
     for (line, text) in (1..).zip(String::from_utf8_lossy(content).lines()) {
         let arguments = text.split('#').next().unwrap_or_default().split([' ', '\t']);

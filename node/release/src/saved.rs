@@ -1,53 +1,65 @@
 //! Decodes text files as editors save them: with a byte-order mark, in UTF-16, or with Windows line endings. Errors
 //! report the line of an undecodable byte, and identify invisible or lookalike characters.
 
+use encoding_rs::{Encoding, UTF_8};
+use std::borrow::Cow;
 use std::io::{self, ErrorKind, Read};
 
-/// The file is neither UTF-8 nor UTF-16.
+/// Why a file is neither UTF-8 text, nor UTF-16 text with a byte-order mark. Lines count from 1.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
-#[error("line {line}: byte 0x{byte:02x} ({:?} in Latin-1) is not valid UTF-8", char::from(*.byte))]
 #[diagnostic(help("save the file as UTF-8"))]
-pub struct NotUtf8 {
-    /// 1-based.
-    pub line: usize,
-    /// The first byte that cannot be decoded.
-    pub byte: u8,
+pub enum NotUtf8 {
+    #[error("line {line}: byte 0x{byte:02x} ({:?} in Latin-1) is not valid UTF-8", char::from(*.byte))]
+    Byte { line: usize, byte: u8 },
+    #[error("the file contains a NUL byte, so it is binary, or UTF-16 without a byte-order mark")]
+    Nul,
+    #[error("the file starts as UTF-16, but is cut off or damaged")]
+    DamagedUtf16,
 }
 
-/// Decodes a UTF-8 or UTF-16 file and converts its line endings to `\n`.
+/// Decodes a file as UTF-8, or as its byte-order mark says, and converts its line endings to `\n`.
 pub fn text(bytes: &[u8]) -> Result<String, NotUtf8> {
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        // UTF-16 without a byte-order mark. relupd's input files start with an ASCII character and never contain NUL.
-        [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes)?,
-        [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes)?,
-        _ => {
-            let rest = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-            let not_utf8 = |error: std::str::Utf8Error| {
-                let (valid, others) = rest.split_at(error.valid_up_to());
-                let line = valid.iter().filter(|byte| **byte == b'\n').count() + 1;
-                NotUtf8 { line, byte: others.first().copied().unwrap_or_default() }
-            };
-            std::str::from_utf8(rest).map_err(not_utf8)?.to_owned()
-        }
+    match decode(bytes) {
+        (text, None) => Ok(unix_lines(text.into_owned())),
+        (_, Some(problem)) => Err(problem),
+    }
+}
+
+/// Like [`text`], but replaces what it cannot decode with U+FFFD.
+#[must_use]
+pub fn lossy_text(bytes: &[u8]) -> String {
+    unix_lines(decode(bytes).0.into_owned())
+}
+
+/// Returns the text with its own line endings and without a byte-order mark, and why it is unusable, if it is.
+#[must_use]
+pub fn decode(bytes: &[u8]) -> (Cow<'_, str>, Option<NotUtf8>) {
+    let (text, encoding, is_malformed) = UTF_8.decode(bytes);
+    let problem = if text.contains('\0') {
+        Some(NotUtf8::Nul)
+    } else if !is_malformed {
+        None
+    } else if encoding == UTF_8 {
+        let at = Encoding::utf8_valid_up_to(bytes);
+        let line = bytes[..at].iter().filter(|byte| **byte == b'\n').count() + 1;
+        Some(NotUtf8::Byte { line, byte: bytes[at] })
+    } else {
+        Some(NotUtf8::DamagedUtf16)
     };
-    Ok(unix_lines(text))
+    (text, problem)
+}
+
+/// Removes UTF-8's byte-order mark, for a parser that reads bytes. Returns `None` if the file is marked as UTF-16.
+#[must_use]
+pub fn unmarked_utf8(bytes: &[u8]) -> Option<&[u8]> {
+    let (encoding, mark_length) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
+    (encoding == UTF_8).then(|| &bytes[mark_length..])
 }
 
 /// Converts Windows line endings to Unix ones.
 #[must_use]
 pub fn unix_lines(text: String) -> String {
     if text.contains("\r\n") { text.replace("\r\n", "\n") } else { text }
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotUtf8> {
-    let (pairs, rest) = bytes.as_chunks();
-    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    match String::from_utf16(&units) {
-        Ok(text) if rest.is_empty() => Ok(text),
-        Ok(_) | Err(_) => Err(NotUtf8 { line: 1, byte: bytes.first().copied().unwrap_or_default() }),
-    }
 }
 
 /// Describes the first invisible or lookalike character and how to fix it. Callers embed the text in their own
@@ -97,21 +109,31 @@ mod tests {
             format!("\u{feff}{windows}").into_bytes(),
             utf16(u16::to_le_bytes, "\u{feff}"),
             utf16(u16::to_be_bytes, "\u{feff}"),
-            utf16(u16::to_le_bytes, ""),
-            utf16(u16::to_be_bytes, ""),
         ] {
             assert_eq!(text(&bytes).as_deref(), Ok(CLEAN), "{bytes:?}");
         }
         assert_eq!(text(b"").as_deref(), Ok(""));
         assert_eq!(text(b"\xff\xfe").as_deref(), Ok(""));
-        assert!(text(b"a\0b").is_err(), "incomplete UTF-16 character");
+    }
+
+    #[test]
+    fn utf16_without_a_mark_or_cut_off_is_reported() {
+        assert_eq!(text(&utf16(u16::to_le_bytes, "")), Err(NotUtf8::Nul));
+        assert_eq!(text(&utf16(u16::to_be_bytes, "")), Err(NotUtf8::Nul));
+        assert_eq!(text(b"\xff\xfea\0b"), Err(NotUtf8::DamagedUtf16));
     }
 
     #[test]
     fn an_invalid_byte_is_reported_with_its_line() {
         let error = text(b"a\n# J\xfcrgen\n").unwrap_err();
-        assert_eq!(error, NotUtf8 { line: 2, byte: 0xfc });
+        assert_eq!(error, NotUtf8::Byte { line: 2, byte: 0xfc });
+        assert_eq!(text(b"\xef\xbb\xbfa\n# J\xfcrgen\n").unwrap_err(), error);
         assert!(error.to_string().contains("'ü' in Latin-1"), "{error}");
+    }
+
+    #[test]
+    fn lossy_text_keeps_everything_but_the_invalid_bytes() {
+        assert_eq!(lossy_text(b"\xef\xbb\xbfa\r\n# J\xfcrgen"), "a\n# J\u{fffd}rgen");
     }
 
     #[test]

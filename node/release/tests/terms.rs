@@ -101,6 +101,16 @@ fn an_invisible_character_is_reported() {
 }
 
 #[test]
+fn utf16_is_reported_but_a_nul_byte_between_terms_is_whitespace() {
+    for text in ["\u{feff}[{shop, []}].", "[{shop, []}]."] {
+        let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let error = consult(&bytes).unwrap_err().to_string();
+        assert!(error.contains("UTF-16"), "{error}");
+    }
+    assert_eq!(consult(b"\0{a}.\n").unwrap().len(), 1);
+}
+
+#[test]
 fn reads_several_terms_between_comments() {
     let text = "%% coding: utf-8\n{a, \"\u{fc}\"}. % first\n\n{b}.\n%% end";
     assert_eq!(consult(text.as_bytes()).unwrap().len(), 2);

@@ -23,7 +23,7 @@ pub(super) fn join_token() -> Option<String> {
     let bytes = if_found(std::fs::read(directory.join(JOIN_TOKEN)))
         .ok_or_warn("cannot read the unit's join token")??;
     // Pass on undecodable text, so that the join reports what is wrong with the token.
-    let token = saved::text(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
+    let token = saved::lossy_text(&bytes);
     Some(token.trim().to_owned()).filter(|token| !token.is_empty() && token != NO_TOKEN)
 }
 

@@ -3,6 +3,7 @@
 
 use super::start::Environment;
 use relupd_core::spec::check_variable_size;
+use relupd_release::saved;
 use std::collections::BTreeMap;
 use std::iter::Peekable;
 
@@ -34,13 +35,12 @@ impl EnvFile {
     pub(crate) fn parse(bytes: &[u8]) -> Self {
         let mut file =
             Self { line_by_line: line_by_line(&String::from_utf8_lossy(bytes)), ..Self::default() };
-        if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
+        let Some(unmarked) = saved::unmarked_utf8(bytes) else {
             file.problems.push((1, "ignored because the file is UTF-16; save it as UTF-8".to_owned()));
             return file;
-        }
-        let unmarked = bytes.strip_prefix(b"\xef\xbb\xbf");
-        let mut reader =
-            Reader { bytes: unmarked.unwrap_or(bytes).iter().copied().peekable(), line: 1, problem: None };
+        };
+        let has_mark = unmarked.len() < bytes.len();
+        let mut reader = Reader { bytes: unmarked.iter().copied().peekable(), line: 1, problem: None };
         loop {
             reader.take_while(|byte| BLANKS.contains(&byte) || LINE_ENDS.contains(&byte));
             let line = reader.line;
@@ -49,7 +49,7 @@ impl EnvFile {
                 Some(b'#' | b';') => drop(reader.take_while(|byte| !LINE_ENDS.contains(&byte))),
                 Some(_) => match reader.assignment() {
                     Ok((name, value, is_exported)) => {
-                        let is_extension = is_exported || (line == 1 && unmarked.is_some());
+                        let is_extension = is_exported || (line == 1 && has_mark);
                         file.entries.insert(name, Entry { value, line, is_extension });
                         file.problems.extend(reader.problem.map(|what| (line, what.to_owned())));
                     }
@@ -203,6 +203,13 @@ mod tests {
                 "{text}"
             );
         }
+    }
+
+    #[test]
+    fn a_file_in_utf16_is_ignored_and_reported() {
+        let file = EnvFile::parse(b"\xff\xfeA\0=\0b\0");
+        assert!(file.entries.is_empty());
+        assert!(matches!(&file.problems[..], [(1, what)] if what.contains("UTF-16")));
     }
 
     #[test]

@@ -14,6 +14,10 @@ use std::collections::HashMap;
 
 /// Reads all terms of a file, like `file:consult/1`.
 pub fn consult(bytes: &[u8]) -> Result<Vec<Term>, TermError> {
+    read_terms(bytes).map_err(|error| source::blame_nul(error, bytes))
+}
+
+fn read_terms(bytes: &[u8]) -> Result<Vec<Term>, TermError> {
     let text = source::decode(bytes)?;
     let mut parser = Parser::new(&text)?;
     let mut terms = Vec::new();

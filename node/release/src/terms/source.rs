@@ -37,8 +37,8 @@ pub enum TermProblem {
     TooLarge { bytes: usize, limit: usize },
     #[error("the file has {escapes} escaped characters, too many for its size")]
     TooManyEscapes { escapes: usize },
-    #[error("Erlang cannot read UTF-16: save the file as UTF-8")]
-    Utf16,
+    #[error("the file contains a NUL byte, as UTF-16 does: save it as UTF-8")]
+    Nul,
     #[error("invalid UTF-8 (a Latin-1 file must start with `%% coding: latin-1`)")]
     NotUtf8,
     #[error("{0}")]
@@ -76,7 +76,7 @@ impl TermProblem {
             | Self::TooManyTerms
             | Self::TooManyDigits
             | Self::KeysTooLarge
-            | Self::Utf16
+            | Self::Nul
             | Self::NotUtf8
             | Self::Misleading(_)
             | Self::NotOneTerm { .. } => Some(self.to_string()),
@@ -116,9 +116,6 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TermError> {
     if bytes.len().saturating_mul(escapes) > MAX_STEPS {
         return Err(TermError::at_start(TermProblem::TooManyEscapes { escapes }));
     }
-    if matches!(bytes, [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, ..] | [0, _, ..]) {
-        return Err(TermError::at_start(TermProblem::Utf16));
-    }
     if declares_latin1(bytes) {
         return Ok(Cow::Owned(bytes.iter().map(|&byte| char::from(byte)).collect()));
     }
@@ -131,6 +128,16 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TermError> {
             problem: TermProblem::NotUtf8,
         }
     })
+}
+
+/// Replaces a syntax error with its likely cause if the file contains a NUL byte. Erlang reads that as whitespace, so it
+/// is no error in itself.
+pub(super) fn blame_nul(error: TermError, bytes: &[u8]) -> TermError {
+    let is_syntax = matches!(
+        error.problem,
+        TermProblem::NotUtf8 | TermProblem::Token(_) | TermProblem::Unexpected { .. }
+    );
+    if is_syntax && bytes.contains(&0) { TermError::at_start(TermProblem::Nul) } else { error }
 }
 
 /// Whether one of the first two lines is a comment with `coding: latin-1`.

@@ -19,7 +19,7 @@ use relupd_core::ids::AppName;
 use relupd_core::spec::{AppSpec, check_secret_name};
 use relupd_core::{Message, ensure, message};
 use relupd_proto::api::v1;
-use relupd_release::saved::read_at_most;
+use relupd_release::saved::{self, read_at_most};
 use set::{set_secret, warn_of_reference};
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
@@ -247,15 +247,15 @@ async fn value() -> anyhow::Result<Vec<u8>> {
         ));
     }
     let read = read_at_most(io::stdin(), files::MAX_TEXT_MIB).context("cannot read the value from stdin")?;
-    Ok(piped_value(&read).to_vec())
+    Ok(piped_value(&read))
 }
 
-/// Strips the newline that `echo` adds and an editor's byte order mark. A multi-line value is a file, such as a key,
-/// whose parser may need the final newline.
-fn piped_value(read: &[u8]) -> &[u8] {
-    let value = read.strip_prefix("\u{feff}".as_bytes()).unwrap_or(read);
-    let line = value.strip_suffix(b"\r\n").or_else(|| value.strip_suffix(b"\n"));
-    line.filter(|line| !line.contains(&b'\n')).unwrap_or(value)
+/// Decodes a value, and strips the newline that `echo` adds. A multi-line value is a file, such as a key, whose parser
+/// may need the final newline. A value that is not text stays as it is, and is refused as a secret without being quoted.
+fn piped_value(read: &[u8]) -> Vec<u8> {
+    let (value, None) = saved::decode(read) else { return read.to_vec() };
+    let line = value.strip_suffix("\r\n").or_else(|| value.strip_suffix('\n'));
+    line.filter(|line| !line.contains('\n')).unwrap_or(&*value).as_bytes().to_vec()
 }
 
 #[cfg(test)]
@@ -272,5 +272,11 @@ mod tests {
         ] {
             assert_eq!(piped_value(read.as_bytes()), value.as_bytes());
         }
+    }
+
+    #[test]
+    fn utf16_is_decoded_and_a_binary_value_is_unchanged() {
+        assert_eq!(piped_value(b"\xff\xfeo\0k\0\r\0\n\0"), b"ok");
+        assert_eq!(piped_value(b"gr\xfc\n"), b"gr\xfc\n");
     }
 }
