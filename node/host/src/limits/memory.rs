@@ -1,21 +1,30 @@
 //! Reads the memory of the host and of its processes. All sizes are in bytes.
 
+use procfs::process::Process;
+use procfs::{Current as _, Meminfo};
 use relupd_sys::failure::LogFailure as _;
 use std::fs;
 
 #[must_use]
 pub fn total() -> Option<u64> {
-    read("/proc/meminfo", "MemTotal:")
+    Some(of_host()?.mem_total)
 }
 
 #[must_use]
 pub fn available() -> Option<u64> {
-    read("/proc/meminfo", "MemAvailable:")
+    of_host()?.mem_available
 }
 
+fn of_host() -> Option<Meminfo> {
+    Meminfo::current().ok_or_debug("cannot read the host's memory")
+}
+
+/// The resident memory of a process. `None` if it has exited, even if it has not been reaped yet.
 #[must_use]
 pub fn used_by(pid: u32) -> Option<u64> {
-    read(&format!("/proc/{pid}/status"), "VmRSS:")
+    let pages = Process::new(pid.cast_signed()).and_then(|process| process.statm());
+    let resident = pages.ok_or_debug("cannot read a process's memory")?.resident;
+    (resident > 0).then(|| resident * procfs::page_size())
 }
 
 /// What the kernel enforces on the process's control group, which may be `u64::MAX`. `None` if it cannot limit it.
@@ -38,10 +47,14 @@ pub fn text(bytes: u64) -> String {
     }
 }
 
-fn read(file: &str, key: &str) -> Option<u64> {
-    let bytes = fs::read(file).ok_or_debug("cannot read the use of memory")?;
-    let text = String::from_utf8_lossy(&bytes);
-    let kilobytes: u64 =
-        text.lines().find_map(|line| line.strip_prefix(key)?.trim().strip_suffix(" kB")?.parse().ok())?;
-    Some(kilobytes * 1024)
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_are_in_bytes_and_a_missing_process_has_none() {
+        let (own, total) = (used_by(std::process::id()).unwrap(), total().unwrap());
+        assert!((1_000_000..total).contains(&own), "{own} of {total}");
+        assert_eq!(used_by(0), None);
+    }
 }

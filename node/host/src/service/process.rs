@@ -1,6 +1,7 @@
 //! Inspects and signals processes. The start time distinguishes a process from a later one with the same pid. Signals
 //! go through a pidfd that was opened before the start time was compared, so they never reach another process.
 
+use procfs::{Current as _, FromRead as _, Uptime};
 use relupd_sys::fail_point;
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open, pidfd_send_signal};
@@ -9,7 +10,6 @@ use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::{self, Read as _};
 use std::os::fd::OwnedFd;
-use std::path::Path;
 use std::time::Duration;
 use tokio::net::unix::pipe;
 use tokio::process::Child;
@@ -66,7 +66,7 @@ impl Process {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stat {
     pub pid: u32,
-    state: u8,
+    state: char,
     pub(super) parent: u32,
     pub(super) group: u32,
     pub(super) session: u32,
@@ -78,7 +78,7 @@ pub struct Stat {
 impl Stat {
     /// A zombie counts as dead, even before it is reaped.
     pub fn is_alive(&self) -> bool {
-        !matches!(self.state, b'Z' | b'X')
+        !matches!(self.state, 'Z' | 'X')
     }
 
     pub fn identity(&self) -> Identity {
@@ -89,23 +89,17 @@ impl Stat {
         Duration::from_millis(self.cpu_ticks * 1000 / rustix::param::clock_ticks_per_second())
     }
 
-    /// The second field is the program's name in parentheses. It may contain any bytes, including parentheses, and the
-    /// kernel may truncate it in the middle of a character. Only numbers follow the last parenthesis.
     fn parse(line: &[u8]) -> Option<Self> {
-        let end_of_name = line.iter().rposition(|byte| *byte == b')')?;
-        let number = |field: &[u8]| std::str::from_utf8(field).ok()?.parse::<u64>().ok();
-        let small = |field: &[u8]| u32::try_from(number(field)?).ok();
-        let fields: Vec<&[u8]> = line[end_of_name + 1..].trim_ascii().split(|byte| *byte == b' ').collect();
-        // proc_pid_stat(5) counts from 1, and the first field here, `state`, is number 3.
-        let field = |number: usize| fields.get(number - 3).copied();
+        let stat = procfs::process::Stat::from_read(line).ok()?;
         Some(Self {
-            pid: small(line.split(|byte| *byte == b' ').next()?)?,
-            state: *field(3)?.first()?,
-            parent: small(field(4)?)?,
-            group: small(field(5)?)?,
-            session: small(field(6)?)?,
-            start_time: number(field(22)?)?,
-            cpu_ticks: number(field(14)?)? + number(field(15)?)?,
+            pid: stat.pid.cast_unsigned(),
+            state: stat.state,
+            parent: stat.ppid.cast_unsigned(),
+            // These two are -1 while the process is being reaped, which matches no id.
+            group: stat.pgrp.cast_unsigned(),
+            session: stat.session.cast_unsigned(),
+            start_time: stat.starttime,
+            cpu_ticks: stat.utime + stat.stime,
         })
     }
 }
@@ -113,9 +107,8 @@ impl Stat {
 /// The time since this process was forked, which is before systemd set up its sandbox and credentials.
 pub(crate) fn own_age() -> Option<Duration> {
     let ticks = stat(std::process::id()).ok()??.start_time;
-    let uptime: f64 = fs::read_to_string("/proc/uptime").ok()?.split(' ').next()?.parse().ok()?;
     let started = Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second());
-    Some(Duration::try_from_secs_f64(uptime).ok()?.saturating_sub(started))
+    Some(Uptime::current().ok()?.uptime_duration().saturating_sub(started))
 }
 
 pub(super) fn is_alive(identity: Identity) -> io::Result<bool> {
@@ -264,7 +257,7 @@ pub(crate) fn kernel_name(file: &OsStr) -> Vec<u8> {
 }
 
 /// Reads a file of the process; `None` if there is no such process. The content may be any bytes, because
-/// programs choose their names and arguments.
+/// programs choose their names and arguments. `procfs` fails on a `cmdline` or `status` that is not UTF-8.
 fn read(pid: u32, file: &str) -> io::Result<Option<Vec<u8>>> {
     match read_at_once(&format!("/proc/{pid}/{file}")) {
         Ok(content) if content.is_empty() && file == "stat" => Ok(None),
@@ -294,7 +287,7 @@ pub fn boot_id() -> io::Result<String> {
     if let Some(boot) = fail_point::boot() {
         return Ok(boot);
     }
-    fs::read_to_string(Path::new("/proc/sys/kernel/random/boot_id")).map(|text| text.trim().to_owned())
+    fs::read_to_string("/proc/sys/kernel/random/boot_id").map(|text| text.trim().to_owned())
 }
 
 fn raw_pid(pid: u32) -> Option<Pid> {
@@ -361,9 +354,10 @@ mod tests {
 
     #[test]
     fn a_program_may_be_called_anything() {
-        let numbers = b" S 1 40 39 0 -1 4194560 10 0 0 0 1 2 0 0 20 0 1 0 777 1000 10 1844\n";
+        let numbers =
+            b" S 1 40 39 0 -1 4194560 10 0 0 0 1 2 0 0 20 0 1 0 777 1000 10 1844 0 0 0 0 0 0 0 0 0 0 0 0\n";
         let stat =
-            Stat { pid: 42, state: b'S', parent: 1, group: 40, session: 39, start_time: 777, cpu_ticks: 3 };
+            Stat { pid: 42, state: 'S', parent: 1, group: 40, session: 39, start_time: 777, cpu_ticks: 3 };
         // The third name is "\u{dc}berwachungsz\u{e4}hler" as the kernel truncates it.
         for name in [&b"a) R (b"[..], b"", b"\xc3\x9cberwachungsz\xc3", b"\n) (\xff"] {
             assert_eq!(Stat::parse(&[b"42 (", name, b")", numbers].concat()), Some(stat), "{name:?}");

@@ -1,12 +1,10 @@
 //! Lists the listening sockets from `/proc/net`.
 
+use procfs::net::{self, TcpState, UdpState};
+use procfs::{ProcError, ProcResult};
 use serde::{Deserialize, Serialize};
-use std::fs;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
-
-/// Each table, with the state code of a listening TCP socket or an unconnected UDP socket.
-const TABLES: [(&str, &str); 4] = [("tcp", "0A"), ("tcp6", "0A"), ("udp", "07"), ("udp6", "07")];
+use std::net::SocketAddr;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ListeningSocket {
@@ -17,37 +15,19 @@ pub struct ListeningSocket {
 }
 
 impl ListeningSocket {
-    /// All listening sockets in this network namespace.
+    /// All listening TCP sockets and unconnected UDP sockets in this network namespace.
     pub fn all() -> io::Result<Vec<Self>> {
-        let mut all = Vec::new();
-        for (table, state) in TABLES {
-            match fs::read_to_string(format!("/proc/net/{table}")) {
-                Ok(text) => all.extend(text.lines().filter_map(|line| Self::parse(line, table, state))),
-                Err(error) if error.kind() == io::ErrorKind::NotFound && table.ends_with('6') => {}
-                Err(error) => return Err(error),
-            }
-        }
+        let tcp = both_families(net::tcp(), net::tcp6())?.filter(|entry| entry.state == TcpState::Listen);
+        let udp = both_families(net::udp(), net::udp6())?.filter(|entry| entry.state == UdpState::Close);
+        let mut all =
+            Vec::from_iter(tcp.map(|entry| Self::new(false, entry.local_address, entry.uid, entry.inode)));
+        all.extend(udp.map(|entry| Self::new(true, entry.local_address, entry.uid, entry.inode)));
         all.sort();
         Ok(all)
     }
 
-    /// The kernel prints an address as 32-bit words in native byte order.
-    fn parse(line: &str, table: &str, state: &str) -> Option<Self> {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        if fields.get(3) != Some(&state) {
-            return None;
-        }
-        let (address, port) = fields.get(1)?.split_once(':')?;
-        let word = |at| Some(u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
-        let bytes = (0..address.len()).step_by(8).map(word).collect::<Option<Vec<_>>>()?.concat();
-        let four = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
-        let address = four.or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from)).ok()?;
-        Some(Self {
-            is_udp: table.starts_with("udp"),
-            address: SocketAddr::new(address.to_canonical(), u16::from_str_radix(port, 16).ok()?),
-            uid: fields.get(7)?.parse().ok()?,
-            inode: fields.get(9)?.parse().ok()?,
-        })
+    fn new(is_udp: bool, address: SocketAddr, uid: u32, inode: u64) -> Self {
+        Self { is_udp, address: SocketAddr::new(address.ip().to_canonical(), address.port()), uid, inode }
     }
 
     /// Whether other hosts can connect to it on this port.
@@ -55,6 +35,15 @@ impl ListeningSocket {
     pub fn is_open_on(&self, port: u16) -> bool {
         !self.is_udp && self.address.port() == port && !self.address.ip().is_loopback()
     }
+}
+
+/// Joins the tables of IPv4 and IPv6. A kernel without IPv6 lacks the second.
+fn both_families<T>(v4: ProcResult<Vec<T>>, v6: ProcResult<Vec<T>>) -> io::Result<impl Iterator<Item = T>> {
+    let v6 = match v6 {
+        Err(ProcError::NotFound(_)) => Vec::new(),
+        table => table.map_err(io::Error::other)?,
+    };
+    Ok(v4.map_err(io::Error::other)?.into_iter().chain(v6))
 }
 
 pub const EPMD_PORT: u16 = 4369;

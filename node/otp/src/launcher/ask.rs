@@ -10,6 +10,7 @@ use super::erlexec::{PRIVATE, RESOLVER, SCRIPT_VARIABLES};
 use super::managed::{ADDRESS_FLAG, FLAG_VARIABLES};
 use super::script::{SITE_FILES, ScriptKind, given_as};
 use crate::root::layout::{Layout, read_pointer};
+use procfs::process::Process;
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion};
 use relupd_core::message;
 use relupd_host::launcher::error::{LaunchError, io_error};
@@ -161,18 +162,10 @@ impl RunningVm {
     }
 
     fn environment(&self, app: &AppName) -> Result<BTreeMap<OsString, OsString>, LaunchError> {
-        let path = PathBuf::from(format!("/proc/{}/environ", self.pid));
-        let environment = fs::read(&path).map_err(|_hidden| LaunchError::Ask {
+        let environment = Process::new(self.pid.cast_signed()).and_then(|process| process.environ());
+        environment.map(BTreeMap::from_iter).map_err(|_hidden| LaunchError::Ask {
             reason: message!("only root and the user of {app} may run this command"),
-        })?;
-        Ok(environment
-            .split(|byte| *byte == 0)
-            .filter_map(|variable| {
-                let equals = variable.iter().position(|byte| *byte == b'=')?;
-                let text = |bytes: &[u8]| OsString::from_vec(bytes.to_vec());
-                Some((text(&variable[..equals]), text(&variable[equals + 1..])))
-            })
-            .collect())
+        })
     }
 
     /// Runs the script as the VM's user, with the VM's name and cookie. The caller's variables override the VM's.
