@@ -208,9 +208,9 @@ pub(crate) fn code_of(path: &Path) -> String {
         .collect()
 }
 
-/// One word for a POSIX shell.
+/// Makes the text one word for a POSIX shell, with quotes if it needs any.
 pub(crate) fn quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "'\\''"))
+    shlex::Quoter::new().allow_nul(true).quote(text).expect("only a NUL byte can be refused").into_owned()
 }
 
 #[cfg(test)]
@@ -227,7 +227,7 @@ mod tests {
         let (tool, root) = Tool::around(&web).unwrap();
         let script = tool.recipe(&root, "shop").script;
         assert!(
-            script.contains("mix compile\n(cd 'apps/it'\\''s web' && mix assets.deploy)\nmkdir "),
+            script.contains("mix compile\n(cd \"apps/it's web\" && mix assets.deploy)\nmkdir "),
             "{script}"
         );
         assert!(script.contains("mix release shop --overwrite --path _build/relupd/rel/shop"));

@@ -223,7 +223,8 @@ fn is_of_login(name: &str) -> bool {
         || ["DBUS_", "LC_", "SSH_", "SUDO_", "XDG_"].iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Strips the name and cookie from the flags, so that another VM can use them.
+/// Strips the name and cookie from the flags, so that another VM can use them. The rest is quoted for `erlexec`, which
+/// unlike a shell has no escapes between double quotes.
 fn without_name(flags: OsString) -> OsString {
     let mut words = of_variable(Some(flags)).into_iter();
     let mut kept = Vec::new();

@@ -44,7 +44,10 @@ impl Placer {
     /// The content of `ROOT/bin/NAME`, which works for every version.
     fn script(&self) -> String {
         let settings = &self.settings;
-        let quoted = |path: &Path| format!("'{}'", path.to_string_lossy().replace('\'', "'\\''"));
+        let quoted = |path: &Path| {
+            let (quoter, text) = (shlex::Quoter::new().allow_nul(true), path.to_string_lossy());
+            quoter.quote(&text).expect("only a NUL byte can be refused").into_owned()
+        };
         let (relupd, root, run) =
             (quoted(&settings.relupd), quoted(&settings.root), quoted(&settings.run_directory));
         format!(
