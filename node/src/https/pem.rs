@@ -2,10 +2,10 @@
 
 use super::blocks;
 use super::chain::{self, timestamp};
-use data_encoding::BASE64;
 use jiff::Timestamp;
 use relupd_core::state::https::Chain;
 use relupd_core::{Message, ensure, message};
+use relupd_net::identity::pem::encode_block;
 use rustls::RootCertStore;
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;
@@ -51,7 +51,7 @@ pub(crate) fn read(
         .max_by_key(|certificate| certificate.validity().not_after)
         .ok_or_else(|| message!("the key does not match the certificate"; hint: "check both files"))?;
     let chain = chain::build(leaf, &parsed, roots, now)?;
-    let chain = describe(leaf, chain.iter().map(|der| encode("CERTIFICATE", der)).collect());
+    let chain = describe(leaf, chain.iter().map(|der| encode_block("CERTIFICATE", der)).collect());
     ensure!(chain.pem.len() <= MAX_CHAIN_BYTES, "the chain is larger than 32 KiB"; hint: "leave out the root certificates");
     ensure!(
         !chain.names.is_empty(),
@@ -63,7 +63,7 @@ pub(crate) fn read(
         PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
         _ => "PRIVATE KEY",
     };
-    Ok(KeyedChain { chain, key: encode(label, key.secret_der()) })
+    Ok(KeyedChain { chain, key: encode_block(label, key.secret_der()) })
 }
 
 fn describe(leaf: &X509Certificate<'_>, pem: String) -> Chain {
@@ -88,15 +88,11 @@ fn is_domain(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b".-".contains(&b))
 }
 
-fn encode(label: &str, der: &[u8]) -> String {
-    let lines = Vec::from_iter(der.chunks(48).map(|line| BASE64.encode(line)));
-    format!("-----BEGIN {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::https::trust;
+    use data_encoding::BASE64;
     use rcgen::{
         BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
         date_time_ymd,
