@@ -279,9 +279,7 @@ fn id(path: &Path) -> String {
 #[cfg(target_os = "linux")]
 fn program() -> anyhow::Result<PathBuf> {
     let beside = std::env::current_exe().map(|own| own.with_file_name("relupd")).ok();
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let on_path = std::env::split_paths(&path).map(|directory| directory.join("relupd"));
-    beside.into_iter().chain(on_path).find(|path| path.is_absolute() && path.is_file()).context(message!(
+    beside.filter(|path| path.is_file()).or_else(|| relupd_sys::program::on_path("relupd")).context(message!(
         "--local needs the relupd program, which is neither next to relupctl nor on the PATH";
         hint: "install relupd's Debian package, or run `cargo install` for both relupd and relupctl"
     ))

@@ -22,8 +22,7 @@ pub(crate) fn read(path: &Path, mebibytes: u64) -> anyhow::Result<Vec<u8>> {
 }
 
 pub(crate) fn is_on_path(program: &str) -> bool {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).any(|directory| directory.join(program).is_file())
+    which::which(program).is_ok()
 }
 
 pub(crate) fn read_text(path: &Path) -> anyhow::Result<String> {

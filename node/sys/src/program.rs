@@ -26,9 +26,13 @@ pub fn path() -> &'static Path {
 /// The `haproxy` program. Debian installs it in /usr/sbin, which is not in the PATH of most users.
 #[must_use]
 pub fn haproxy() -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let directories = std::env::split_paths(&path).chain([PathBuf::from("/usr/sbin")]);
-    directories.map(|directory| directory.join("haproxy")).find(|file| file.is_absolute() && file.is_file())
+    on_path("haproxy").or_else(|| which::which("/usr/sbin/haproxy").ok())
+}
+
+/// Finds a program on the PATH. Skips relative directories, so that the working directory cannot supply it.
+#[must_use]
+pub fn on_path(name: &str) -> Option<PathBuf> {
+    which::which_all_global(name).ok()?.find(|file| file.is_absolute())
 }
 
 /// The version and package of this process. Call this early, because a later package upgrade replaces the file.
