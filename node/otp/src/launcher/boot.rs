@@ -55,8 +55,8 @@ fn update_files(layout: &Layout, pointer: &StartErl, home: &Home) -> Result<(), 
     Ok(())
 }
 
-/// Runs `erlexec` directly, for a release without a recognized start script. This includes format 1 releases, whose
-/// script would start another version and write under the root. Those also run in the root, not in `home`.
+/// Runs `erlexec` directly, for a release without a recognized start script. This includes those that share the
+/// root, whose script would start another version and write under the root. Those also run in the root, not in `home`.
 fn launch_without_script(layout: &Layout, pointer: &StartErl, home: &Home) -> Result<!, LaunchError> {
     let mut link = LinkCode::prepare()?;
     let is_standalone = layout.tree(&pointer.release).is_standalone(layout);

@@ -74,7 +74,7 @@ const FAILED: &str = "\nrelupd: providers failed\n";
 pub(super) enum Mode {
     /// Uses it unchanged, because the VM still has the variables of the version that it started with.
     Booted,
-    /// Completes it again. For format 1 releases, which boot from this same file.
+    /// Completes it again. For releases that share the root, which boot from this same file.
     AsShipped,
 }
 
