@@ -331,35 +331,17 @@ fn describe(value: &DeValue<'_>) -> String {
     }
 }
 
-/// The known key that was probably meant: at most three edits away, and at most half its length.
+/// The known key that was probably meant: at most three edits away, and at most half its length. A swap of adjacent
+/// letters is one edit.
 #[must_use]
 pub fn nearest<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
     let key = key.replace('-', "_");
     known
         .iter()
-        .map(|known| (distance(&key, known), *known))
+        .map(|known| (strsim::osa_distance(&key, known), *known))
         .filter(|(distance, known)| *distance <= known.len().div_ceil(2).min(3))
         .min()
         .map(|(_, known)| known)
-}
-
-/// Levenshtein distance, with a swap of adjacent letters as one edit.
-fn distance(left: &str, right: &str) -> usize {
-    let (left, right): (Vec<char>, Vec<char>) = (left.chars().collect(), right.chars().collect());
-    let mut rows: Vec<Vec<usize>> = vec![(0..=right.len()).collect()];
-    for i in 1..=left.len() {
-        let mut row = vec![i];
-        for j in 1..=right.len() {
-            let replaced = rows[i - 1][j - 1] + usize::from(left[i - 1] != right[j - 1]);
-            let mut best = replaced.min(rows[i - 1][j] + 1).min(row[j - 1] + 1);
-            if i > 1 && j > 1 && left[i - 1] == right[j - 2] && left[i - 2] == right[j - 1] {
-                best = best.min(rows[i - 2][j - 2] + 1);
-            }
-            row.push(best);
-        }
-        rows.push(row);
-    }
-    rows[left.len()][right.len()]
 }
 
 #[cfg(test)]
@@ -367,37 +349,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_edit_is_an_extra_missing_wrong_or_swapped_letter() {
-        let rows = [
-            ("", "", 0),
-            ("", "abc", 3),
-            ("abc", "", 3),
-            ("canary", "canary", 0),
-            ("canari", "canary", 1),
-            ("canry", "canary", 1),
-            ("cannary", "canary", 1),
-            ("acnary", "canary", 1),
-            ("canayr", "canary", 1),
-            ("acnayr", "canary", 2),
-            ("kitten", "sitting", 3),
-            ("sunday", "saturday", 3),
-            ("abcd", "dcba", 3),
-            ("abc", "cab", 2),
-            ("aab", "bba", 2),
-            ("abc", "xyz", 3),
-        ];
-        for (left, right, edits) in rows {
-            assert_eq!(distance(left, right), edits, "{left:?} and {right:?}");
-            assert_eq!(distance(right, left), edits, "{right:?} and {left:?}");
-        }
-    }
-
-    #[test]
     fn a_key_is_suggested_within_three_edits_and_half_its_length() {
         let known = ["bake", "canary", "max_in_flight"];
         let rows = [
             ("bale", Some("bake")),
             ("bikr", Some("bake")),
+            ("abek", Some("bake")),
             ("bird", None),
             ("max-in-flight", Some("max_in_flight")),
             ("max_in_fli", Some("max_in_flight")),
