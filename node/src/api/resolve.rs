@@ -4,7 +4,7 @@
 use super::error::{forbidden, invalid, not_found, refused};
 use super::{published, view};
 use relupd_core::ids::{AppName, Digest, NodeId, PlanId, ReleaseName, ReleaseVersion, RolloutId, SettingsId};
-use relupd_core::spec::AppSpec;
+use relupd_core::spec::{AppSpec, ExplicitRefusals};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::node::NodeRecord;
@@ -201,7 +201,7 @@ fn running_rollout<'s>(state: &'s ClusterState, text: &str) -> Result<Option<&'s
     }
 }
 
-/// `None` if `text` is empty.
+/// The app that a request is restricted to; `None` if `text` is empty.
 pub(crate) fn app_filter<'s>(state: &'s ClusterState, text: &str) -> Result<Option<&'s AppName>, Status> {
     if text.is_empty() { Ok(None) } else { app(state, text).map(|app| Some(app.name())) }
 }
@@ -258,16 +258,14 @@ pub(crate) fn spec(
     is_admin: bool,
 ) -> Result<(AppSpec, Vec<String>), Status> {
     let mut spec = relupd_core::spec::parse(text).map_err(|errors| invalid(errors.to_string()))?;
-    if state.format.has(relupd_core::format::Change::FailingFirst) {
-        spec.upgrade.explicit = relupd_core::spec::ExplicitRefusals::in_text(text);
-    }
+    spec.upgrade.explicit = ExplicitRefusals::in_text(text);
     spec.check_format(state.format).map_err(refused)?;
     let applied = state.apps.get(&spec.name).map(|app| &app.spec);
     let of_services = published::reconcile(applied, &mut spec, is_admin).map_err(forbidden)?;
     let windows = applied.map(|applied| applied.upgrade.window.as_slice());
     crate::window::check(&spec.upgrade.window, windows.unwrap_or_default())
         .map_err(|problem| invalid(problem.context("upgrade.window")))?;
-    let mut warnings = view::settings::ignored(&spec, state.format);
+    let mut warnings = spec.ignored_settings();
     warnings.extend(of_services.iter().map(Message::line));
     warnings.extend(published::privacy_warning(applied, &spec).as_ref().map(Message::line));
     Ok((spec, warnings))

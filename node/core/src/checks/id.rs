@@ -3,7 +3,6 @@
 //! The checks of an Erlang release are decided in `node/otp/src/preflight`, and all others in
 //! `node/host/src/driver/checks.rs`, which cannot depend on the Erlang driver.
 
-use crate::format::Format;
 use CheckPolicy::{Refuse, Warn};
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +17,7 @@ pub enum CheckPolicy {
 }
 
 macro_rules! checks {
-    ($($id:ident: $number:literal, $name:literal, $policy:expr, $format:ident;)*) => {
+    ($($id:ident: $number:literal, $name:literal, $policy:expr;)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum CheckId { $($id),* }
 
@@ -35,63 +34,64 @@ macro_rules! checks {
                 match self { $(Self::$id => $name),* }
             }
 
-            /// `None` if `[upgrade.checks]` cannot relax the check, because an upgrade that fails it cannot succeed.
+            /// What a failure does by default. `None` if `[upgrade.checks]` cannot relax the check, because an upgrade
+            /// that fails it cannot succeed.
             #[must_use]
             pub const fn default_policy(self) -> Option<CheckPolicy> {
                 match self { $(Self::$id => $policy),* }
-            }
-
-            /// The first format in which `[upgrade.checks]` may name the check. Before that, it can only warn.
-            #[must_use]
-            pub const fn format(self) -> Format {
-                match self { $(Self::$id => Format::$format),* }
             }
         }
     };
 }
 
 checks! {
-    ReleasePresent: "P1", "release-present", None, FIRST;
-    ReleaseIntact: "P1b", "release-intact", Some(Refuse), FIRST;
-    SameErts: "P2", "same-erts", None, FIRST;
-    Relup: "P3", "relup", None, FIRST;
-    RelupDown: "P3b", "relup-down", Some(Refuse), FIRST;
-    RelupModules: "P4", "relup-modules", Some(Refuse), FIRST;
-    LibraryVersions: "P4b", "library-versions", None, FIRST;
-    RelupChildren: "P4c", "relup-children", Some(Refuse), OF_0_2;
+    ReleasePresent: "P1", "release-present", None;
+    ReleaseIntact: "P1b", "release-intact", Some(Refuse);
+    SameErts: "P2", "same-erts", None;
+    Relup: "P3", "relup", None;
+    RelupDown: "P3b", "relup-down", Some(Refuse);
+    RelupModules: "P4", "relup-modules", Some(Refuse);
+    LibraryVersions: "P4b", "library-versions", None;
+    RelupChildren: "P4c", "relup-children", Some(Refuse);
     // `restart_application` in an appup is deliberate.
-    ApplicationRestarts: "P4d", "application-restarts", Some(Warn), OF_0_2;
-    Configuration: "P5", "configuration", None, FIRST;
-    CurrentVersion: "P6", "current-version", None, FIRST;
-    NativeLibraries: "P7", "native-libraries", Some(Refuse), FIRST;
-    NativeModules: "P7b", "native-modules", Some(Refuse), FIRST;
-    Permissions: "P8", "permissions", Some(Refuse), FIRST;
-    ReleaseHandler: "P9", "release-handler", None, FIRST;
-    RelupAccepted: "P10", "relup-accepted", None, FIRST;
-    SuspendableProcesses: "P11", "suspendable-processes", Some(Refuse), FIRST;
-    OldCode: "P12", "old-code", Some(Refuse), FIRST;
-    CleanState: "P13", "clean-state", None, FIRST;
-    Boot: "P14", "boot", Some(Refuse), FIRST;
-    Hardening: "P15", "hardening", Some(Refuse), FIRST;
+    ApplicationRestarts: "P4d", "application-restarts", Some(Warn);
+    Configuration: "P5", "configuration", None;
+    CurrentVersion: "P6", "current-version", None;
+    NativeLibraries: "P7", "native-libraries", Some(Refuse);
+    NativeModules: "P7b", "native-modules", Some(Refuse);
+    Permissions: "P8", "permissions", Some(Refuse);
+    ReleaseHandler: "P9", "release-handler", None;
+    RelupAccepted: "P10", "relup-accepted", None;
+    SuspendableProcesses: "P11", "suspendable-processes", Some(Refuse);
+    OldCode: "P12", "old-code", Some(Refuse);
+    CleanState: "P13", "clean-state", None;
+    Boot: "P14", "boot", Some(Refuse);
+    Hardening: "P15", "hardening", Some(Refuse);
     // Distribution that this check finds open was already open.
-    Exposure: "P16", "exposure", Some(Warn), OF_0_2;
-    NodeName: "P17", "node-name", Some(Refuse), OF_0_3;
-    Memory: "P18", "memory", Some(Refuse), OF_0_2;
-    SecondSlot: "P19", "second-slot", None, FIRST;
-    DataFiles: "P20", "data-files", Some(Refuse), OF_0_3;
-    Certificate: "P21", "certificate", None, FIRST;
-    HostVariables: "P22", "host-variables", None, FIRST;
-    AdoptedVariables: "P23", "adopted-variables", None, FIRST;
-    DerivedRelup: "P24", "derived-relup", None, FIRST;
-    HostSetup: "P25", "host-setup", None, FIRST;
-    Proxy: "P26", "proxy", None, FIRST;
-    Packages: "P27", "packages", Some(Refuse), OF_0_4;
+    Exposure: "P16", "exposure", Some(Warn);
+    NodeName: "P17", "node-name", Some(Refuse);
+    Memory: "P18", "memory", Some(Refuse);
+    SecondSlot: "P19", "second-slot", None;
+    DataFiles: "P20", "data-files", Some(Refuse);
+    Certificate: "P21", "certificate", None;
+    HostVariables: "P22", "host-variables", None;
+    AdoptedVariables: "P23", "adopted-variables", None;
+    DerivedRelup: "P24", "derived-relup", None;
+    HostSetup: "P25", "host-setup", None;
+    Proxy: "P26", "proxy", None;
+    Packages: "P27", "packages", Some(Refuse);
 }
 
 impl CheckId {
-    /// The check with this number or name.
+    /// The check with this number, such as `P7`.
     #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|id| id.number() == text || id.name() == text)
+    pub fn with_number(number: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|id| id.number() == number)
+    }
+
+    /// The check with this name, such as `native-libraries`.
+    #[must_use]
+    pub fn with_name(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|id| id.name() == name)
     }
 }

@@ -1,13 +1,12 @@
 //! The titles of the preflight checks. A check may have several parts, each with its own title.
 
 use super::id::CheckId::{self, *};
-use crate::format::Format;
 use crate::ids::ReleaseVersion;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::fmt;
 
-/// Stored and sent as `P7 TITLE`. Released daemons compare that text, so a title never changes.
+/// A check and its title, stored and sent as `P7 TITLE`. Released daemons compare that text, so a title never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub struct CheckName {
@@ -129,14 +128,6 @@ impl CheckName {
         [Self::MEMORY, Self::SECOND_INSTANCE, Self::SHARES_NO_FILES].contains(self)
     }
 
-    /// In earlier formats the check only warns, so that every daemon decides alike.
-    #[must_use]
-    pub fn may_refuse(&self, format: Format) -> bool {
-        let since =
-            if *self == Self::RELUP_COMPLETE { Some(Format::OF_0_3) } else { self.id.map(CheckId::format) };
-        since.is_none_or(|since| format >= since)
-    }
-
     /// The form for people: `native-libraries (P7, TITLE)`.
     #[must_use]
     pub fn label(&self) -> String {
@@ -180,7 +171,7 @@ impl From<&str> for CheckName {
     fn from(text: &str) -> Self {
         let (number, title) =
             text.split_once(' ').filter(|(_, title)| !title.is_empty()).unwrap_or((text, ""));
-        let id = CheckId::ALL.iter().copied().find(|id| id.number() == number);
+        let id = CheckId::with_number(number);
         Self { id, title: (if id.is_some() { title } else { text }).to_owned().into() }
     }
 }

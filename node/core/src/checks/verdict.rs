@@ -3,7 +3,6 @@
 use super::id::CheckPolicy;
 use super::name::CheckName;
 use crate::driver::{CheckResult, CheckStatus, PlannedCheck};
-use crate::format::Format;
 use crate::message;
 use crate::message::escaped;
 use crate::spec::PreflightPolicy;
@@ -138,13 +137,10 @@ fn result(reasons: &[Reason], warnings: &[Reason]) -> CheckResult {
     }
 }
 
-/// Turns the reasons into warnings whose checks would only warn on a node.
+/// Turns each reason into a warning if the policy relaxes its check, as a node would.
 #[must_use]
-pub fn under_policy(mut verdict: UpgradeVerdict, policy: &PreflightPolicy, format: Format) -> UpgradeVerdict {
-    let refuses = |reason: &Reason| {
-        let name = failed_check(&verdict, reason);
-        policy.of(&name) == CheckPolicy::Refuse && name.may_refuse(format)
-    };
+pub fn under_policy(mut verdict: UpgradeVerdict, policy: &PreflightPolicy) -> UpgradeVerdict {
+    let refuses = |reason: &Reason| policy.of(&failed_check(&verdict, reason)) == CheckPolicy::Refuse;
     let (reasons, relaxed): (_, Vec<_>) = verdict.reasons.iter().cloned().partition(refuses);
     verdict.reasons = reasons;
     verdict.warnings.extend(relaxed);
@@ -182,18 +178,16 @@ mod tests {
     }
 
     #[test]
-    fn the_policy_and_the_format_decide_whether_a_reason_only_warns() {
-        let is_hot = |cause: RestartCause, relaxed: &[&str], format| {
+    fn the_policy_decides_whether_a_reason_only_warns() {
+        let is_hot = |cause: RestartCause, relaxed: &[&str]| {
             let checks = relaxed.iter().map(|number| ((*number).to_owned(), CheckPolicy::Warn)).collect();
-            under_policy(shipped([cause]), &PreflightPolicy { checks, ..PreflightPolicy::default() }, format)
-                .is_hot()
+            under_policy(shipped([cause]), &PreflightPolicy { checks, ..PreflightPolicy::default() }).is_hot()
         };
         let not_loaded = || RestartCause::NotLoaded { module: "cart".to_owned() };
-        assert!(!is_hot(not_loaded(), &[], Format::OF_0_3));
-        assert!(is_hot(not_loaded(), &["P4"], Format::OF_0_3));
-        assert!(is_hot(not_loaded(), &[], Format::OF_0_2));
-        assert!(is_hot(RestartCause::RestartsApplication { name: "shop".to_owned() }, &[], Format::OF_0_3));
-        assert!(!is_hot(RestartCause::NotCompared { error: String::new() }, &["P4"], Format::FIRST));
+        assert!(!is_hot(not_loaded(), &[]));
+        assert!(is_hot(not_loaded(), &["P4"]));
+        assert!(is_hot(RestartCause::RestartsApplication { name: "shop".to_owned() }, &[]));
+        assert!(!is_hot(RestartCause::NotCompared { error: String::new() }, &["P4"]));
     }
 
     #[test]

@@ -1,7 +1,6 @@
 //! Preflight checks: the results that a node finds before it acts, and the results that a plan predicts.
 
 use crate::checks::{CheckId, CheckName};
-use crate::format::Format;
 use crate::state::purpose::Purpose;
 use relupd_release::verdict::Reason;
 use serde::{Deserialize, Serialize};
@@ -13,16 +12,19 @@ pub struct Check {
 }
 
 impl Check {
-    /// Turns a failure into a warning if the format predates the check. The checks that protect the app's data on disk
-    /// also never refuse a rollback.
+    /// Turns a failure into a warning if the check protects the app's data on disk and the rollout is a rollback, which
+    /// those checks never refuse.
     #[must_use]
-    pub fn with_effective_severity(self, purpose: &Purpose, format: Format) -> Self {
+    pub fn with_effective_severity(self, purpose: &Purpose) -> Self {
         let protects_data = matches!(self.name.id, Some(CheckId::NodeName | CheckId::DataFiles));
-        let may_refuse = self.name.may_refuse(format) && !(protects_data && *purpose == Purpose::Rollback);
-        if may_refuse { self } else { Self { result: self.result.into_warning(), ..self } }
+        if protects_data && *purpose == Purpose::Rollback {
+            return Self { result: self.result.into_warning(), ..self };
+        }
+        self
     }
 
-    /// A task may supply what the runtime configuration lacks, so the node evaluates it again before it stops the app.
+    /// Turns a failure to evaluate the runtime configuration into a warning. A task may supply what it lacks, so the node
+    /// evaluates it again before it stops the app.
     #[must_use]
     pub fn before_tasks(self) -> Self {
         match self.result {
@@ -168,17 +170,16 @@ mod tests {
     }
 
     #[test]
-    fn a_data_check_refuses_from_format_12_on_but_never_a_rollback() {
-        let refuses = |name: &CheckName, purpose, format| {
+    fn a_data_check_never_refuses_a_rollback() {
+        let refuses = |name: &CheckName, purpose| {
             let result = CheckResult::Failed { reason: String::new(), remedy: String::new() };
             let check = Check { name: name.clone(), result };
-            check.clone().with_effective_severity(purpose, format) == check
+            check.clone().with_effective_severity(purpose) == check
         };
         for name in &[CheckName::KEEPS_NAME, CheckName::SHARES_NO_FILES] {
-            assert!(refuses(name, &Purpose::Roll, Format::OF_0_3));
-            assert!(!refuses(name, &Purpose::Rollback, Format::OF_0_3));
-            assert!(!refuses(name, &Purpose::Roll, Format::OF_0_2));
+            assert!(refuses(name, &Purpose::Roll));
+            assert!(!refuses(name, &Purpose::Rollback));
         }
-        assert!(refuses(&CheckName::MEMORY, &Purpose::Rollback, Format::OF_0_2));
+        assert!(refuses(&CheckName::MEMORY, &Purpose::Rollback));
     }
 }

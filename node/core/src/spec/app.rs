@@ -37,37 +37,32 @@ pub struct AppSpec {
     pub upgrade: UpgradePolicy,
     #[serde(default, skip_serializing_if = "Paths::is_empty")]
     pub paths: Box<Paths>,
-    /// Since format 11.
     #[serde(default, skip_serializing_if = "Programs::is_empty")]
     pub programs: Box<Programs>,
-    /// The latest version of each of the app's secrets. Set by the cluster, not by operators. Since format 11.
+    /// The latest version of each of the app's secrets. Set by the cluster, not by operators.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, u64>,
-    /// The number of releases to keep; `None` keeps all. Since format 11.
+    /// The number of releases to keep; `None` keeps all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep: Option<u32>,
-    /// Since format 11.
     #[serde(default, skip_serializing_if = "Distribution::is_default")]
     pub distribution: Box<Distribution>,
-    /// Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listen: Option<Box<Listen>>,
-    /// Since format 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy: Option<Box<Proxy>>,
-    /// The Debian packages that its hosts need, sorted and without duplicates. Since format 13.
+    /// The Debian packages that its hosts need, sorted and without duplicates.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub packages: Vec<String>,
-    /// `health.restart_after`. Unlike the rest of that section, it takes effect without a rollout. Since format 14.
+    /// `health.restart_after`. Unlike the rest of that section, it takes effect without a rollout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart_after: Option<Duration>,
-    /// Since format 14.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_max: Option<MemoryMax>,
-    /// `health.min_healthy`, which takes effect without a rollout too. Since format 15.
+    /// `health.min_healthy`, which takes effect without a rollout too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_healthy: Option<MinHealthy>,
-    /// `health.restart_stuck`, which does so as well. Since format 15.
+    /// `health.restart_stuck`, which takes effect without a rollout too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restart_stuck: bool,
 }
@@ -131,21 +126,19 @@ impl AppSpec {
             "`canary_bake` has no effect with `canary = 0`; `bake` applies to every node".to_owned()
         });
         let warnings = misplaced.chain(mistyped).chain(no_canary);
-        warnings.chain(self.port_stays_text()).chain(self.ignored_by_systemd()).collect()
+        warnings.chain(self.port_stays_text()).chain(self.ignored_by_service()).collect()
     }
 
-    fn ignored_by_systemd(&self) -> Vec<String> {
-        let ServiceKind::Systemd { unit } = &self.service else { return Vec::new() };
-        let names: Vec<&str> = self.environment.keys().map(String::as_str).collect();
-        let environment = (!names.is_empty()).then(|| {
-            let (app, names) = (&self.name, names.join(", "));
-            format!("`[environment]` has no effect with `kind = \"systemd\"`; set {names} in /etc/relupd/apps/{app}.env on each host")
-        });
+    /// A warning about a key of `[service]` that this kind of service cannot follow.
+    fn ignored_by_service(&self) -> Option<String> {
+        let ServiceKind::Systemd { unit } = &self.service else {
+            let warning = "`service.memory_max` has no effect with `kind = \"child\"`";
+            return self.memory_max.map(|_| warning.to_owned());
+        };
         let is_adopted = *unit != format!("relupd-app@{}.service", self.name);
-        let grace = (is_adopted && self.stop_grace > UNIT_STOP_TIMEOUT).then(|| {
+        (is_adopted && self.stop_grace > UNIT_STOP_TIMEOUT).then(|| {
             format!("systemd kills the app before `stop_grace` expires, unless TimeoutStopSec of {unit} is at least as long")
-        });
-        environment.into_iter().chain(grace).collect()
+        })
     }
 
     /// Every string that may use node variables.
@@ -206,7 +199,6 @@ pub enum Probe {
         url: String,
         status: u16,
         body: Option<String>,
-        /// Since format 12.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         headers: BTreeMap<String, String>,
     },

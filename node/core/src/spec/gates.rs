@@ -60,7 +60,7 @@ pub struct Gates {
     /// A bake does not end before the node has served this many requests.
     pub min_requests: u32,
     pub prometheus: Vec<PrometheusCheck>,
-    /// `None` if the spec does not set it. Since format 15.
+    /// `None` if the spec does not set it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peers: Option<GateAction>,
 }
@@ -115,7 +115,7 @@ pub struct Threshold(pub f64);
 
 impl Eq for Threshold {}
 
-/// `None` without the section, so that a cluster that has no gates yet refuses even the defaults.
+/// Reads `[upgrade.gates]`; `None` without the section.
 pub(super) fn gates(upgrade: &mut Section<'_, '_>) -> Option<Gates> {
     let is_present = upgrade.has("gates");
     let mut section = upgrade.section("gates");
@@ -184,8 +184,7 @@ fn prometheus(table: &mut Section<'_, '_>) -> Option<PrometheusCheck> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::Format;
-    use crate::spec::{AppSpec, parse, to_toml_in};
+    use crate::spec::{AppSpec, parse, to_toml};
 
     fn spec(lines: &str) -> Result<AppSpec, String> {
         parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n{lines}")).map_err(|error| error.to_string())
@@ -209,7 +208,7 @@ mod tests {
         );
         let (url, query) = gates.prometheus[0].on(&NodeVariables::sample()).unwrap();
         assert_eq!((&*url, &*query), ("http://192.0.2.1:9090", r#"sum(rate(orders{node="node"}[1m]))"#));
-        assert_eq!(parse(&to_toml_in(&read, Format::NEWEST)), Ok(read));
+        assert_eq!(parse(&to_toml(&read)), Ok(read));
     }
 
     #[test]
@@ -228,7 +227,7 @@ mod tests {
                 outages.map(|(signal, by_crashes)| gates.action_in_outage(signal, by_crashes)),
                 expected
             );
-            assert_eq!(parse(&to_toml_in(&read, Format::NEWEST)), Ok(read));
+            assert_eq!(parse(&to_toml(&read)), Ok(read));
         }
     }
 

@@ -17,17 +17,17 @@ pub const LISTEN_VARIABLE: &str = "RELUPD_LISTEN";
 /// Passes the descriptor of the listening socket to the app.
 pub const SOCKET_VARIABLE: &str = "RELUPD_SOCKET";
 
-/// Constant, so that tasks and dry runs can read the configuration too. It is higher than any descriptor that a start
-/// script or relupd has open.
+/// The descriptor of the listening socket. It is constant, so that tasks and dry runs can read the configuration too, and
+/// higher than any descriptor that a start script or relupd has open.
 pub const SOCKET_DESCRIPTOR: i32 = 64;
 
-/// Without `[listen]` this is literal text.
+/// Matches `{{app.port}}`, which is literal text without `[listen]`.
 static OWN_PORT: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\{\{\s*app\.port\s*\}\}").expect("a regular expression"));
 
-pub(super) const DEFAULT_DRAIN: Duration = Duration::from_secs(30);
+const DEFAULT_DRAIN: Duration = Duration::from_secs(30);
 
-/// Takes effect with a rollout. Since format 11.
+/// How clients reach an app. A change takes effect with a rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listen {
     /// Where clients connect; behind the proxy, the address of slot a. May use node variables.
@@ -44,11 +44,11 @@ pub enum ListenBy {
     Socket,
     /// The kernel redirects the address to the serving instance's port.
     Redirect,
-    /// The host's proxy forwards requests to the serving instance's port. Written as `[proxy]`. Since format 13.
+    /// The host's proxy forwards requests to the serving instance's port. Written as `[proxy]`.
     Proxy,
 }
 
-/// The part of `[proxy]` that takes effect as soon as it is applied. Since format 13.
+/// The part of `[proxy]` that takes effect as soon as it is applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proxy {
     /// If empty, the app gets the requests that no other app claims.
@@ -58,7 +58,7 @@ pub struct Proxy {
     /// Turns on automatic certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub https: Option<Acme>,
-    /// Names, and the domain that each redirects to. This and the following fields exist since format 14.
+    /// Names, and the domain that each redirects to.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub redirects: BTreeMap<String, String>,
     /// Names, and the address of the program on the host that serves each.
@@ -72,7 +72,7 @@ pub struct Proxy {
     /// Whether a host without a healthy instance forwards requests to another host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failover: bool,
-    /// The networks whose visitors need no password. This and the following field exist since format 15.
+    /// The networks whose visitors need no password.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub allow: BTreeSet<String>,
     /// The name of the secret that holds the site's password.
@@ -119,12 +119,12 @@ pub fn is_wildcard(domain: &str) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Acme {
     pub directory: String,
-    /// The kind of certificate to order, by the CA's name for it. Since format 16.
+    /// The kind of certificate to order, by the CA's name for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub profile: Option<String>,
 }
 
-/// `restart = "overlap"`. Since format 11.
+/// `restart = "overlap"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overlap {
     /// How long the old instance may keep its connections.

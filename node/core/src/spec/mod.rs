@@ -7,6 +7,7 @@ pub(crate) mod distribution;
 mod domains;
 mod formats;
 pub(crate) mod gates;
+mod keys;
 mod listen;
 mod memory;
 mod min_healthy;
@@ -16,6 +17,7 @@ mod programs;
 mod proxy;
 mod reference;
 pub(crate) mod resolve;
+mod respell;
 mod settings;
 mod setup;
 pub(crate) mod template;
@@ -28,6 +30,7 @@ pub use check::{
 };
 pub use distribution::{Distribution, DistributionMode, MODE_VARIABLE};
 pub use gates::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
+pub use keys::limited_key_may_change;
 pub use listen::{
     Acme, LISTEN_VARIABLE, Listen, ListenBy, Listening, Overlap, Proxy, SOCKET_DESCRIPTOR, SOCKET_VARIABLE,
     is_wildcard,
@@ -38,10 +41,11 @@ pub use parse::{SpecErrors, parse, trimmed};
 pub use programs::{AFTER_START, Hooks, IfUnknown, Programs, Task};
 pub use reference::Reference;
 pub use resolve::{Network, ResolveError, ResolvedSpec, resolve, resolve_for, root_on, secret_variables};
+pub use respell::respell;
 pub use setup::HostSetup;
 pub use template::{NodeVariables, secrets_in};
 pub use window::Window;
-pub use write::{to_toml, to_toml_in};
+pub use write::to_toml;
 
 pub use app::{AppSpec, DriverKind, HealthCheck, HealthPolicy, Paths, Probe, ServiceKind};
 pub use upgrade::{

@@ -31,10 +31,10 @@ use std::time::Duration;
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// More nodes than any cluster should have.
+/// The limit of the keys that count nodes: more than any cluster should have.
 const MAX_NODES: u32 = 10_000;
 
-/// More releases than any disk holds.
+/// The limit of `keep`: more releases than any disk holds.
 const MAX_KEEP: u32 = 10_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, miette::Diagnostic)]
@@ -128,7 +128,7 @@ fn app_name(root: &mut Section<'_, '_>) -> Option<AppName> {
     text.parse().map_err(|error| root.reject("name", error)).ok()
 }
 
-/// Defaults to the name of the app.
+/// Reads `release`, which defaults to the name of the app.
 fn release_name(root: &mut Section<'_, '_>, app: Option<&AppName>) -> Option<ReleaseName> {
     let is_set = root.has("release");
     // Read it even if it is absent, so that it is suggested for a mistyped key.
@@ -158,7 +158,7 @@ fn writable(root: &mut Section<'_, '_>) -> BTreeSet<String> {
     paths.into_iter().collect()
 }
 
-/// Production builds reject the test driver in new specs. Stored specs that use it still load.
+/// Whether a new spec may use the test driver. Production builds reject it, but stored specs that use it still load.
 const HAS_TEST_DRIVER: bool = cfg!(any(test, feature = "testing"));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -386,10 +386,8 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
         ("count", AlreadyUnhealthy::Count),
     ];
     let unreachable = [("refuse", Unreachable::Refuse), ("skip", Unreachable::Skip)];
-    // The key's original name, which stored specs are printed with.
-    let unhealthy_key = if section.has("already_sick") { "already_sick" } else { "already_unhealthy" };
-    if unhealthy_key == "already_sick" && section.string("already_unhealthy").is_some() {
-        section.reject("already_unhealthy", "same as `already_sick`; remove one of them");
+    if section.has("already_sick") {
+        section.refuse("already_sick", "was renamed; write `already_unhealthy` instead");
     }
     let has_hold_drain = section.has("hold_drain");
     let has_canary_bake = section.has("canary_bake");
@@ -416,7 +414,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
             &[("revert", OnFailure::Revert), ("hold", OnFailure::Hold)],
             OnFailure::Revert,
         ),
-        already_unhealthy: section.choice(unhealthy_key, &unhealthy, AlreadyUnhealthy::Refuse),
+        already_unhealthy: section.choice("already_unhealthy", &unhealthy, AlreadyUnhealthy::Refuse),
         unreachable: section.choice("unreachable", &unreachable, Unreachable::Refuse),
         progress_deadline: section.duration("progress_deadline", POSITIVE, 5 * MINUTE),
         rollout_deadline: section.duration("rollout_deadline", POSITIVE, 120 * MINUTE),
@@ -499,7 +497,7 @@ fn after_load(upgrade: &mut Section<'_, '_>) -> Option<AfterLoad> {
     Some(AfterLoad { eval: eval?, covers, timeout })
 }
 
-/// It has to end well within the time that a whole installation may take.
+/// The limit of `after_load.timeout`. It is well within the time that a whole installation may take.
 const LONGEST_AFTER_LOAD: Duration = Duration::from_secs(120);
 
 /// Names as they are written in Erlang or Elixir source.
@@ -516,33 +514,41 @@ fn atoms(section: &mut Section<'_, '_>, key: &'static str) -> BTreeSet<String> {
     names
 }
 
+/// Reads `[upgrade.checks]`. Returns the policies that differ from their check's default, by the check's number.
 fn check_policies(upgrade: &mut Section<'_, '_>) -> BTreeMap<String, CheckPolicy> {
     let mut policies = BTreeMap::new();
-    for (key, word) in upgrade.string_map("checks") {
-        let id = CheckId::parse(&key);
-        if id.and_then(CheckId::default_policy).is_none() {
-            let configurable = CheckId::ALL.iter().filter(|id| id.default_policy().is_some());
-            let known = Vec::from_iter(configurable.map(|id| id.name())).join(", ");
-            let why = if id.is_none() { "is not a known check" } else { "is not configurable" };
-            upgrade.reject("checks", format_args!("{key} {why}; use one of {known}"));
-        }
+    for (name, word) in upgrade.string_map("checks") {
+        let id = configurable_check(&name).map_err(|problem| upgrade.reject("checks", problem)).ok();
         let policy = match word.as_str() {
             "warn" => CheckPolicy::Warn,
             "refuse" => CheckPolicy::Refuse,
             _ => {
-                upgrade.reject("checks", format_args!("{key}: {word:?} is neither \"warn\" nor \"refuse\""));
+                upgrade.reject("checks", format_args!("{name}: {word:?} is neither \"warn\" nor \"refuse\""));
                 continue;
             }
         };
-        let Some((name, number)) = id.map(|id| (id.name(), id.number())) else { continue };
-        if policies.insert(number.to_owned(), policy).is_some() {
-            upgrade
-                .reject("checks", format_args!("{name} and {number} are the same check; remove one of them"));
+        if let Some(id) = id
+            && id.default_policy() != Some(policy)
+        {
+            policies.insert(id.number().to_owned(), policy);
         }
     }
     policies
-        .retain(|number, policy| Some(*policy) != CheckId::parse(number).and_then(CheckId::default_policy));
-    policies
+}
+
+/// The check that a key of `[upgrade.checks]` names, or what is wrong with the key.
+fn configurable_check(key: &str) -> Result<CheckId, String> {
+    let is_configurable = |id: &CheckId| id.default_policy().is_some();
+    let why = match CheckId::with_name(key).or_else(|| CheckId::with_number(key)) {
+        None => "is not a known check",
+        Some(id) if !is_configurable(&id) => "is not configurable",
+        Some(id) if id.name() == key => return Ok(id),
+        Some(id) => {
+            return Err(format!("{key} is the number of a check; write its name, {}, instead", id.name()));
+        }
+    };
+    let known = Vec::from_iter(CheckId::ALL.iter().copied().filter(is_configurable).map(CheckId::name));
+    Err(format!("{key} {why}; use one of {}", known.join(", ")))
 }
 
 fn required_hardening(upgrade: &mut Section<'_, '_>) -> BTreeSet<String> {
@@ -565,7 +571,7 @@ fn orphan(upgrade: &mut Section<'_, '_>) -> Orphan {
     if hold { Orphan::Hold } else { Orphan::Revert { after, stagger } }
 }
 
-/// Labels must match exactly, and leading or trailing spaces are easy to miss.
+/// Removes the spaces around each key and value. Labels must match exactly, and such spaces are easy to miss.
 #[must_use]
 pub fn trimmed(labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
     labels.into_iter().map(|(key, value)| (key.trim().to_owned(), value.trim().to_owned())).collect()

@@ -4,7 +4,6 @@
 use super::app::{AppSpec, DriverKind, ServiceKind};
 use super::distribution::Distribution;
 use super::template::{names_label, secrets_in};
-use crate::format::{Change, Format};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl AppSpec {
@@ -42,9 +41,8 @@ impl AppSpec {
     /// The key `paths.writable`, if it differs. The cluster stores it as policy, but a node changes the links in a
     /// release only when it installs or restarts it, because a running VM may have files open there.
     #[must_use]
-    pub fn changed_paths(&self, other: &Self, format: Format) -> Option<String> {
-        (format.has(Change::WritablePaths) && self.driver == DriverKind::Erlang && self.paths != other.paths)
-            .then(|| "paths.writable".to_owned())
+    pub fn changed_paths(&self, other: &Self) -> Option<String> {
+        (self.driver == DriverKind::Erlang && self.paths != other.paths).then(|| "paths.writable".to_owned())
     }
 
     /// Whether it lists a package that the other spec does not.
@@ -99,7 +97,7 @@ impl AppSpec {
         secrets_in(value).into_iter().map(|name| (name, self.secrets.get(name).copied())).collect()
     }
 
-    /// systemd takes the user and the arguments from the app's unit, which only root can change.
+    /// Whether systemd runs the app. It takes the user and the arguments from the app's unit, which only root can change.
     const fn is_unit(&self) -> bool {
         matches!(self.service, ServiceKind::Systemd { .. })
     }

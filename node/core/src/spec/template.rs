@@ -71,8 +71,9 @@ enum Piece<'t> {
     Secret { name: &'t str, written: &'t str },
 }
 
+/// Checks the variables and secrets in a value of `[environment]`.
 pub(super) fn check_variables(text: &str) -> Result<(), TemplateError> {
-    // Specs stored before format 7 may contain anything here, so only new specs are checked.
+    // In a stored spec, a mistyped secret is literal text, so `pieces` accepts it.
     let is_mistyped = |(start, braces): (usize, &str)| {
         let (before, inner) = (&text[..start], &text[start + braces.len()..]);
         let is_secret = inner.trim_start().starts_with("secret.") && !before.ends_with(braces);
@@ -84,7 +85,7 @@ pub(super) fn check_variables(text: &str) -> Result<(), TemplateError> {
     pieces(text).map(drop)
 }
 
-/// Labels expand to a number, because they may hold a port.
+/// Expands the variables with sample values. Labels expand to a number, because they may hold a port.
 fn with_sample_values(text: &str) -> Result<String, TemplateError> {
     let mut sample = NodeVariables::sample();
     for piece in pieces(text)? {
@@ -95,7 +96,7 @@ fn with_sample_values(text: &str) -> Result<String, TemplateError> {
     expand(text, &sample, Addresses::Plain)
 }
 
-/// Leaves secrets unexpanded.
+/// Expands the node variables, but not the secrets.
 pub(super) fn expand(
     text: &str,
     node: &NodeVariables,
@@ -197,18 +198,6 @@ pub(crate) fn names_label(text: &str, label: &str) -> bool {
     pieces(text).is_ok_and(|pieces| pieces.iter().any(is_it))
 }
 
-/// Whether relupd 0.1.0, which treats all double braces as variables, reads this text the same way.
-pub(crate) fn reads_the_same_in_format_1(text: &str) -> bool {
-    let mut rest = text;
-    while let Some((_, after)) = rest.split_once("{{") {
-        match after.split_once("}}") {
-            Some((variable, after)) if variable_of(variable.trim()).is_ok() => rest = after,
-            _ => return false,
-        }
-    }
-    true
-}
-
 fn variable_of(variable: &str) -> Result<Piece<'_>, TemplateError> {
     match variable {
         "node.name" => Ok(Piece::Name),
@@ -307,11 +296,9 @@ mod tests {
             "{{.node.name}}",
         ] {
             assert_eq!(expand(text, &node, Addresses::Plain).as_deref(), Ok(text));
-            assert!(!reads_the_same_in_format_1(text), "{text}");
         }
         let mixed =
             expand("{{{node.address}},{{{{node.name}}}},{{{{ node.port }}}}", &node, Addresses::Plain);
         assert_eq!(mixed.as_deref(), Ok("{10.0.0.7,{{node.name}},{{ node.port }}"));
-        assert!(reads_the_same_in_format_1("{{node.name}} }} {x}"));
     }
 }

@@ -107,7 +107,7 @@ fn the_example_shows_the_defaults() {
 fn round_trips_through_toml() {
     let restart = "user = \"shop\"\ndriver = \"restart\"\n[restart]\ncommand = \"bin/server\"\n\
                    arguments = [\"-n\", \"{{node.name}}\"]\n[service]\nkind = \"systemd\"\n\
-                   [upgrade]\norphan = \"hold\"\nchecks = { P7 = \"warn\" }\nrequire_hardening = [\"pie\"]\nold_code = \"revert\"\nmax_suspend = \"50ms\"\nalready_sick = \"count\"\nmax_unavailable = 2\n\
+                   [upgrade]\norphan = \"hold\"\nchecks = { native-libraries = \"warn\" }\nrequire_hardening = [\"pie\"]\nold_code = \"revert\"\nmax_suspend = \"50ms\"\nalready_unhealthy = \"count\"\nmax_unavailable = 2\n\
                    bake = \"0s\"\ncanary_bake = \"1m\"\npermanent = \"per-node\"\n";
     for text in [SMALLEST, EXAMPLE, &format!("{SMALLEST}{restart}")] {
         let spec = parse(text).expect("a valid spec");
@@ -154,6 +154,16 @@ fn warns_of_a_stop_grace_that_systemd_cuts_short() {
     assert_eq!(warnings("", "2m"), Vec::<String>::new());
     let long = warnings("unit = 'web.service'", "2m");
     assert!(matches!(&long[..], [one] if one.contains("TimeoutStopSec")), "{long:?}");
+}
+
+#[test]
+fn warns_of_a_memory_limit_without_systemd() {
+    let warnings = |kind| {
+        let lines = format!("environment.PORT = '80'\nservice = {{ kind = '{kind}', memory_max = '60%' }}");
+        parse(&format!("{SMALLEST}{lines}")).unwrap().ignored_settings().concat()
+    };
+    assert!(warnings("child").starts_with("`service.memory_max` has no effect"));
+    assert_eq!(warnings("systemd"), "");
 }
 
 #[test]
@@ -285,7 +295,7 @@ fn reads_the_limits_of_a_hot_upgrade() {
 
 #[test]
 fn a_check_refuses_unless_the_spec_makes_it_a_warning() {
-    let checks = "[upgrade.checks]\nP7 = \"refuse\"\nP8 = \"warn\"";
+    let checks = "[upgrade.checks]\nnative-libraries = \"refuse\"\npermissions = \"warn\"";
     let policies = parse(&format!("{SMALLEST}{checks}")).expect("a valid spec").upgrade.preflight.checks;
     assert_eq!(policies, BTreeMap::from([("P8".to_owned(), CheckPolicy::Warn)]));
 }
@@ -295,8 +305,12 @@ fn refuses_settings_that_have_no_effect() {
     one_problem("[restart]\ncommand = \"bin/x\"", "restart", &["driver"]);
     one_problem("[service]\nunit = \"x.service\"", "service.unit", &["systemd"]);
     one_problem("[upgrade]\nmax_unavailable = 1", "upgrade.max_unavailable", &["already_unhealthy"]);
-    one_problem("[upgrade.checks]\nP1 = \"warn\"", "upgrade.checks", &["P1", "native-libraries"]);
-    one_problem("[upgrade.checks]\nP7 = \"ignore\"", "upgrade.checks", &["P7", "ignore"]);
+    one_problem(
+        "[upgrade.checks]\nP1 = \"warn\"",
+        "upgrade.checks",
+        &["P1 is not configurable", "native-libraries"],
+    );
+    one_problem("[upgrade.checks]\nboot = \"ignore\"", "upgrade.checks", &["boot", "ignore"]);
     one_problem("[upgrade]\nrequire_hardening = [\"asbestos\"]", "upgrade.require_hardening", &["pie"]);
     one_problem("[upgrade]\norphan = \"hold\"\norphan_after = \"1m\"", "upgrade.orphan", &["orphan_after"]);
 }
@@ -403,40 +417,39 @@ fn an_http_check_takes_headers_and_https() {
 }
 
 #[test]
-fn names_and_numbers_of_checks_are_stored_alike() {
-    let stored = |lines: &str| {
-        parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n[upgrade]\n{lines}")).expect("it is valid")
-    };
-    let by_name =
-        stored("already_unhealthy = \"skip\"\nchecks = { native-libraries = \"warn\", exposure = \"warn\" }");
-    assert_eq!(by_name, stored("already_sick = \"skip\"\nchecks = { P7 = \"warn\" }"));
-    assert_eq!(Vec::from_iter(by_name.upgrade.preflight.checks.keys()), ["P7"]);
-    one_problem(
-        "[upgrade.checks]\nP7 = \"refuse\"\nnative-libraries = \"warn\"",
-        "upgrade.checks",
-        &["same check"],
-    );
+fn a_check_is_stored_by_its_number_and_printed_by_its_name() {
+    let lines =
+        "[upgrade]\nalready_unhealthy = 'skip'\nchecks = { native-libraries = 'warn', exposure = 'warn' }";
+    let spec = parse(&format!("{SMALLEST}{lines}")).unwrap();
+    assert_eq!(Vec::from_iter(spec.upgrade.preflight.checks.keys()), ["P7"]);
+    let printed = to_toml(&spec);
+    for line in ["native-libraries = \"warn\"", "already_unhealthy = \"skip\""] {
+        assert!(printed.contains(line), "{printed}");
+    }
+}
+
+#[test]
+fn only_a_configurable_check_has_a_policy() {
     one_problem(
         "[upgrade.checks]\nnative-library = \"warn\"",
         "upgrade.checks",
         &["not a known check", "native-libraries"],
     );
     one_problem("[upgrade.checks]\nrelup = \"warn\"", "upgrade.checks", &["relup is not configurable"]);
-    one_problem(
-        "[upgrade]\nalready_sick = \"skip\"\nalready_unhealthy = \"skip\"",
-        "upgrade.already_unhealthy",
-        &["same as"],
-    );
+}
+
+#[test]
+fn an_old_spelling_is_refused_with_the_new_one() {
+    one_problem("[upgrade.checks]\nP7 = 'warn'", "upgrade.checks", &["write its name, native-libraries"]);
+    one_problem("[upgrade]\nalready_sick = 'skip'", "upgrade.already_sick", &["`already_unhealthy`"]);
 }
 
 #[test]
 fn a_printed_spec_sets_only_the_refusals_that_its_file_set() {
-    use crate::format::Format;
     let file = "name = 'shop'\n[upgrade]\nunreachable = 'refuse'";
     let mut spec = parse(file).unwrap();
-    assert!(to_toml_in(&spec, Format::OF_0_3).contains("already_sick = \"refuse\""));
     spec.upgrade.explicit = ExplicitRefusals::in_text(file);
-    assert_eq!(ExplicitRefusals::in_text(&to_toml_in(&spec, Format::OF_0_4)), spec.upgrade.explicit);
+    assert_eq!(ExplicitRefusals::in_text(&to_toml(&spec)), spec.upgrade.explicit);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The proxy holds no request for longer, because no client would wait.
+/// The longest time that the proxy holds a request. No client would wait for longer.
 pub const MAX_HOLD: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,10 +27,9 @@ pub struct UpgradePolicy {
     pub max_unavailable: u32,
     /// A node must stay healthy for this long before the next one starts.
     pub bake: Duration,
-    /// Replaces `bake` for the canary. Since format 13.
+    /// Replaces `bake` for the canary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub canary_bake: Option<Duration>,
-    /// Since format 14.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold_drain: Option<Duration>,
     pub permanent: Permanent,
@@ -50,16 +49,15 @@ pub struct UpgradePolicy {
     pub preflight: Box<PreflightPolicy>,
     #[serde(default)]
     pub hot: Box<HotPolicy>,
-    /// `None`: a restart stops the app first. Since format 11.
+    /// `None`: a restart stops the app first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlap: Option<Box<Overlap>>,
-    /// `None`: the defaults. Since format 12.
+    /// `None`: the defaults.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gates: Option<Box<Gates>>,
-    /// If empty, rollouts may start at any time. Since format 12.
+    /// If empty, rollouts may start at any time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub window: Arc<Vec<Window>>,
-    /// Since format 13.
     #[serde(default, skip_serializing_if = "ExplicitRefusals::is_empty")]
     pub explicit: ExplicitRefusals,
 }
@@ -94,20 +92,20 @@ impl UpgradePolicy {
         self.gates.as_ref().and_then(|gates| gates.peers).unwrap_or(GateAction::Warn)
     }
 
-    /// `None` if the spec leaves it to the command.
+    /// What the spec sets `already_unhealthy` to; `None` if it leaves that to the command.
     #[must_use]
     pub fn chosen_for_unhealthy(&self) -> Option<AlreadyUnhealthy> {
         let is_set = self.explicit.already_unhealthy || self.already_unhealthy != AlreadyUnhealthy::Refuse;
         is_set.then_some(self.already_unhealthy)
     }
 
-    /// `None` if the spec leaves it to the command.
+    /// What the spec sets `unreachable` to; `None` if it leaves that to the command.
     #[must_use]
     pub fn chosen_for_unreachable(&self) -> Option<Unreachable> {
         (self.explicit.unreachable || self.unreachable != Unreachable::Refuse).then_some(self.unreachable)
     }
 
-    /// `None` if the spec leaves it to relupd.
+    /// What the spec sets `old_code` to; `None` if it leaves that to relupd.
     #[must_use]
     pub fn chosen_for_old_code(&self) -> Option<OldCode> {
         (self.explicit.old_code || self.hot.old_code != OldCode::Wait).then_some(self.hot.old_code)
@@ -137,7 +135,7 @@ pub struct ExplicitRefusals {
 }
 
 impl ExplicitRefusals {
-    /// Reads them from a spec's text. `parse` leaves them empty, because a format before 13 cannot store them.
+    /// Reads them from a spec's text. `parse` leaves them empty.
     #[must_use]
     pub fn in_text(text: &str) -> Self {
         let spec: toml::Table = saved::unix_lines(text.to_owned()).parse().unwrap_or_default();
@@ -145,7 +143,7 @@ impl ExplicitRefusals {
             |key| spec.get("upgrade").and_then(|upgrade| upgrade.get(key)).and_then(toml::Value::as_str);
         let refuses = |key| value(key) == Some("refuse");
         Self {
-            already_unhealthy: refuses("already_unhealthy") || refuses("already_sick"),
+            already_unhealthy: refuses("already_unhealthy"),
             unreachable: refuses("unreachable"),
             old_code: value("old_code") == Some("wait"),
         }
@@ -165,16 +163,15 @@ pub struct HotPolicy {
     pub old_code_wait: Duration,
     /// The node fails if any process is suspended for longer than this.
     pub max_suspend: Option<Duration>,
-    /// Modules whose changes never call for a restart, named as in the source. Since format 12.
+    /// Modules whose changes never call for a restart, named as in the source.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub safe_modules: BTreeSet<String>,
-    /// The ids of the children to restart after each hot upgrade. Since format 12.
+    /// The ids of the children to restart after each hot upgrade.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub restart_children: BTreeSet<String>,
-    /// Since format 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after_load: Option<AfterLoad>,
-    /// `None` means hot. Since format 14.
+    /// `None` means hot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stateful: Option<Stateful>,
 }

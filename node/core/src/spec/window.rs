@@ -8,7 +8,7 @@ use std::str::FromStr;
 const DAYS: [&str; 7] = ["mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 const DAY_MINUTES: u16 = 24 * 60;
 
-/// Such as `Mon-Thu 09:00-16:00 Europe/Berlin`. Since format 12.
+/// Such as `Mon-Thu 09:00-16:00 Europe/Berlin`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Window {
     pub text: String,

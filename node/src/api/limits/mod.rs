@@ -2,7 +2,7 @@
 //!
 //! - `requests`: a request cannot be admitted unless its type says what it is about.
 //! - `ClusterState::visible_to`: a service reads a state without the other apps.
-//! - `commands`: only some commands can be proposed, and `spec_keys` lists what they may change in a spec.
+//! - `commands`: only some commands can be proposed, and `spec_keys` checks what they change in a spec.
 
 mod commands;
 mod key;
