@@ -33,7 +33,8 @@ async fn overlap_warns_of_data_files_is_refused_for_dets_and_never_blocks_a_roll
     assert_check(&ctl.plan(app, "0.2.0").await.unwrap(), "P20", "failed", &["DETS", "orders"]);
     assert_says(&ctl.roll(app, "0.2.0").await.unwrap().summary.reason, &["P20"]);
 
-    test.apply(&SpecConfig { upgrade: "method = \"restart\"\nchecks.P20 = \"warn\"", ..spec.clone() }).await;
+    test.apply(&SpecConfig { upgrade: "method = \"restart\"\nchecks.data-files = \"warn\"", ..spec.clone() })
+        .await;
     completed(&ctl.roll(app, "0.2.0").await.unwrap()).unwrap();
     test.apply(&spec).await;
     hold(&dets).await;

@@ -78,7 +78,7 @@ async fn plant_by_release(mut choir: Choir, host: &ContainerHost) -> anyhow::Res
     {
         found += expect(&choir, part).await?;
     }
-    choir.apply_with("", "checks.P16 = \"refuse\"").await?;
+    choir.apply_with("", "checks.exposure = \"refuse\"").await?;
     let plan = choir.ctl.try_run(&["plan", "choir", "1.1.0"]).await?;
     ensure!(
         plan.stdout.contains("would be refused") && plan.stdout.contains("without TLS"),
