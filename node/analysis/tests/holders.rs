@@ -233,14 +233,6 @@ fn the_plan_shows_the_line_that_accepts_what_no_vm_can_look_for() {
 }
 
 #[test]
-fn relupd_0_5_gets_no_place_that_it_cannot_read() {
-    let page = "show(X) -> put(rate, shop_tax:rate()), file:write_file(X, shop_tax:rate()).";
-    let changes = shop(&[("shop_page", page)]).changes();
-    assert!(matches!(places(changes.clone().for_vm_of_0_5())[..], [Place::Other(_), Place::Other(_)]));
-    assert!(matches!(places(changes.for_format_14())[..], [Place::Other(_)]));
-}
-
-#[test]
 fn the_writes_of_a_harmless_library_are_listed_with_their_decision() {
     let modules = [
         releases::compile("Elixir.Ecto.Query.Planner", "query(Cache, Key) -> ets:insert(Cache, {Key})."),

@@ -124,7 +124,7 @@ impl ErlangDriver {
         let app_vm = AppVm::new(&settings, &vm.link, service.clone(), &traffic);
         let hot_checks = part!(HotChecks { settings, vm, root, digests, relups });
         let host = part!(HostChecks { settings, service, root, reused });
-        let start = part!(StartChecks { vm, app_vm, renderer });
+        let start = part!(StartChecks { app_vm, renderer });
         let evaluation = part!(EvaluationCheck { vm, service, start_settings, root, renderer });
         let tls = part!(TlsCheck { settings, service, root, reused });
         let data = part!(DataChecks { settings, vm, service, start_settings, app_vm, root, renderer });

@@ -6,7 +6,6 @@ use async_trait::async_trait;
 use relupd_analysis::{
     Appups, Changes, DerivedRelup, Release, ReleaseDiff, Upgrade, changed_modules, is_platform, start_alike,
 };
-use relupd_core::format::Change;
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_core::message;
 use relupd_core::state::rejection::Rejection;
@@ -76,7 +75,7 @@ impl NodeReleases {
         self.derive_with(from, to, appups).await
     }
 
-    /// Runs none of the releases' code.
+    /// Derives a relup with appups that are already translated, so it runs none of the releases' code.
     pub(crate) async fn derive_with(
         &self,
         from: &ReleaseId,
@@ -85,28 +84,8 @@ impl NodeReleases {
     ) -> Result<Derivation, RequestError> {
         self.fetch_own_modules([from, to]).await?;
         let by_appup = appups.applications.clone();
-        let mut relup =
+        let relup =
             self.compare(from, to, move |pair, read| DerivedRelup::between(pair, &appups, read)).await?;
-        // Waiting for a long request is only harmless if a node can still restart when it turns out to be a loop.
-        if !self.cluster.state().format.has(Change::RestartsForward) {
-            (relup.up.changes.recursive, relup.down.changes.recursive) = (None, None);
-        }
-        // An older daemon would ignore these, and load the code anyway.
-        if !self.cluster.state().format.has(Change::SafePoints) {
-            for changes in [&mut relup.up.changes, &mut relup.down.changes] {
-                changes.work = None;
-                changes.uninterruptible = None;
-                changes.renews_connections = false;
-            }
-        }
-        if !self.cluster.state().format.has(Change::Holders) {
-            relup.up.changes.holders = None;
-            relup.down.changes.holders = None;
-        }
-        if !self.cluster.state().format.has(Change::MoreHolders) {
-            relup.up.changes = relup.up.changes.for_format_14();
-            relup.down.changes = relup.down.changes.for_format_14();
-        }
         Ok(Derivation { relup, by_appup })
     }
 
@@ -178,20 +157,14 @@ impl NodeReleases {
         scripts: Scripts,
     ) -> Result<Changes, RequestError> {
         self.fetch_own_modules([from, to]).await?;
-        let mut changes =
-            self.compare(from, to, move |pair, read| Changes::shipped(pair, &scripts, read)).await?;
-        // Daemons of 0.2.0 do not inspect a VM, and every node has to decide alike.
-        if !self.cluster.state().format.has(Change::DerivedRelups) {
-            changes.shapes.clear();
-        }
-        Ok(changes)
+        self.compare(from, to, move |pair, read| Changes::shipped(pair, &scripts, read)).await
     }
 
     pub(crate) async fn diff(&self, from: &ReleaseId, to: &ReleaseId) -> Result<ReleaseDiff, RequestError> {
         self.compare(from, to, |pair, read| ReleaseDiff::between(pair, read)).await
     }
 
-    /// Following calls needs the unchanged modules too.
+    /// Fetches all modules but those of the platform, because following calls needs the unchanged ones too.
     async fn fetch_own_modules(&self, releases: [&ReleaseId; 2]) -> Result<(), RequestError> {
         for release in releases {
             self.partly_fetched(release, is_own_module).await?;

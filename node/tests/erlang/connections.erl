@@ -56,7 +56,7 @@ check(holders) ->
 %% The same closure is on the stack of a long poll and on that of another request.
 check(long_poll) ->
     Request = #{changed => [], watched => [], shapes => [], loops => [], remounts => [], children => [], platform => [], boot => [],
-                kept_funs => [?MODULE], near => #{?MODULE => [?MODULE]}, recursive => []},
+                kept_funs => [?MODULE], near => #{?MODULE => [?MODULE]}, recursive => [], changed_funs => [], timed => []},
     Closures = fun() -> [One || {{closure, _, _} = One, _Count} <- relupd_inspect:observe(Request)] end,
     Before = Closures(),
     wait_in('Elixir.Phoenix.Transports.LongPoll'),

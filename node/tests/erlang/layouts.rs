@@ -1,4 +1,4 @@
-//! The on-disk layouts of releases (a directory each from format 11 on, shared libraries before that), and upgrades
+//! The on-disk layouts of releases (a directory each, or the shared libraries of relupd 0.1.0), and upgrades
 //! between the two.
 
 use crate::support::{Host, get, transition, vsn};

@@ -1,4 +1,4 @@
-%% Acts as the daemon for this VM's link, and checks its tags. An older daemon must get the same replies without them.
+%% Acts as the daemon for this VM's link, and checks its tags.
 %%
 %% erl -noshell -pa RELUPD_MODULES -run link_tags main SOCKET
 -module(link_tags).
@@ -10,7 +10,7 @@ main([Path]) ->
     ok = relupd_link:start(Path),
     {ok, Socket} = gen_tcp:accept(Listener, 60000),
     {hello, 1, #{revision := Revision}} = next(Socket),
-    true = Revision >= 5,
+    true = Revision >= 8,
     fails(Socket, no_such_request, unknown_request),
     fails(Socket, {console, term_to_binary({pid_to_list(self()), 1}), poll}, session_ended),
     installations(Socket),
@@ -31,10 +31,10 @@ installations(Socket) ->
              {{code_change_failed, self(), shop, 1, Crash},
               {code_change_failed, <<"shop">>, <<"1">>, <<"{'EXIT',{function_clause,[{shop,code_change,3,[]}]}}">>}},
              {{no_such_release, "2"}, other}],
-    [fails(Socket, {run, make_ref(), {install, "2", {error, Reason}}}, Tag) || {Reason, Tag} <- Cases],
+    [fails(Socket, {run, make_ref(), {install, "2", {error, Reason}, []}}, Tag) || {Reason, Tag} <- Cases],
     %% The tag shows as much of a long reason as the text does.
     Long = {error, {code_change_failed, self(), shop, 1, lists:seq(1000, 1030)}},
-    {error, Text, {_, _, _, Shown}} = ask(Socket, tagged_request, {run, make_ref(), {install, "2", Long}}),
+    {error, Text, {_, _, _, Shown}} = ask(Socket, {run, make_ref(), {install, "2", Long, []}}),
     {_, _} = binary:match(Text, Shown).
 
 %% The replacement returns its second argument, so each request chooses how its installation ends.
@@ -51,16 +51,15 @@ suspended_process(Socket) ->
     ok = application:start(paused),
     ok = sys:suspend(paused),
     Who = <<"the top process of paused">>,
-    {ok, {_, [{Who, suspended}]}} = ask(Socket, tagged_request, {unsuspendable, [?MODULE], 20000}),
-    {ok, {_, [{Who, <<"is suspended">>}]}} = ask(Socket, request, {unanswering, [?MODULE], 20000}).
+    {ok, {_, [{Who, suspended}]}} = ask(Socket, {unsuspendable, [?MODULE], 20000}).
 
 %% An operation runs only once, so the second reply is the stored result, as after a rollback of the daemon.
 fails(Socket, Request, Tag) ->
-    {error, Text, Tag} = ask(Socket, tagged_request, Request),
-    {error, Text} = ask(Socket, request, Request).
+    {error, Text, Tag} = ask(Socket, Request),
+    {error, Text, Tag} = ask(Socket, Request).
 
-ask(Socket, Form, Request) ->
-    ok = gen_tcp:send(Socket, term_to_binary({Form, 7, Request})),
+ask(Socket, Request) ->
+    ok = gen_tcp:send(Socket, term_to_binary({tagged_request, 7, Request})),
     {reply, 7, Result} = next(Socket),
     Result.
 

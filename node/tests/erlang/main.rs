@@ -7,6 +7,7 @@ mod elixir;
 mod layouts;
 mod long_running;
 mod observation;
+mod outdated;
 mod placed_releases;
 mod preflight;
 mod release_contents;

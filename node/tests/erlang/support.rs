@@ -95,7 +95,7 @@ pub(crate) struct Host {
     pub(crate) service: Arc<TestService>,
     pub(crate) port: u16,
     environment: BTreeMap<String, String>,
-    /// Whether releases get directories of their own, as from format 11 on.
+    /// Whether releases get directories of their own, instead of the shared layout.
     pub(crate) whole: bool,
 }
 
@@ -158,7 +158,7 @@ impl Host {
         host
     }
 
-    /// The same, with a release of format 1.
+    /// The same, with a release in the shared layout.
     pub(crate) async fn running_shared(version: &str) -> Self {
         let host = Self { whole: false, ..Self::new() };
         host.first(version).await;

@@ -31,7 +31,7 @@ fn no_process_exits_because_it_was_probed() {
 }
 
 #[test]
-fn the_link_sends_tags_only_to_a_daemon_that_asks_for_them() {
+fn the_link_tags_errors_and_suspended_processes() {
     run_with_modules("link_tags", "link.sock", "all tags are right");
 }
 

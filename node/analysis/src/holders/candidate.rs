@@ -30,13 +30,6 @@ pub enum Place {
     TemporaryFiles,
 }
 
-impl Place {
-    /// Whether relupd 0.5.0 can neither read this place in a relup, nor look for it in a VM.
-    pub(crate) const fn needs_format_15(&self) -> bool {
-        matches!(self, Self::Tables(_) | Self::Dictionary(_) | Self::Tracked | Self::TemporaryFiles)
-    }
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidate {
     pub place: Place,

@@ -45,7 +45,7 @@ pub struct Changes {
     pub has_new_assets: bool,
     /// What the VM has missed if its boot did a certain thing.
     pub boot: Vec<BootChange>,
-    /// More shapes, of the kinds that relupd 0.3.0 does not know.
+    /// The shapes that no declaration shows, such as the atoms, names and results of the old code.
     pub outdated: Vec<ShapeChange>,
     /// For each changed module, the modules, applications and tables that it exchanges values with.
     pub near: BTreeMap<String, BTreeSet<String>>,
@@ -54,20 +54,19 @@ pub struct Changes {
     pub recursive: Option<BTreeSet<FunctionId>>,
     /// The servers that may have an idle timeout, which a system message would restart.
     pub timed_servers: BTreeSet<String>,
-    /// What must not be under way during the load. Since format 14.
+    /// What must not be under way during the load.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub work: Option<Work>,
     /// Whether channels, sockets and the holders of outdated values are renewed too, and not only the views in `remounts`.
-    /// Since format 14.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub renews_connections: bool,
-    /// The servers whose callbacks could take a system message for one of their own. Since format 14.
+    /// The servers whose callbacks could take a system message for one of their own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uninterruptible: Option<BTreeSet<String>>,
-    /// Everything that may hold what the old code made. Since format 14.
+    /// Everything that may hold what the old code made. `None` if that is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub holders: Option<Vec<Candidate>>,
-    /// The `remounts` that may go on handling events until they are renewed. Since format 15.
+    /// The `remounts` that may go on handling events until they are renewed.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub may_wait: BTreeSet<String>,
 }
@@ -96,25 +95,6 @@ impl Changes {
             );
         }
         modules
-    }
-
-    /// The same changes without the rules of format 15, and in a form that relupd 0.5.0 can read.
-    #[must_use]
-    pub fn for_format_14(mut self) -> Self {
-        if let Some(candidates) = &mut self.holders {
-            candidates.retain(|candidate| !matches!(candidate.place, Place::Tracked | Place::TemporaryFiles));
-        }
-        self.may_wait.clear();
-        self.for_vm_of_0_5()
-    }
-
-    /// The same changes for a VM that relupd 0.5.0 has started. What that cannot look for is taken to exist.
-    #[must_use]
-    pub fn for_vm_of_0_5(mut self) -> Self {
-        for candidate in self.holders.iter_mut().flatten().filter(|one| one.place.needs_format_15()) {
-            candidate.place = Place::Other(candidate.describe(None));
-        }
-        self
     }
 
     /// Whether the spec lists this holder, its writer, or everything that changed.

@@ -24,7 +24,7 @@ pub struct Load {
     pub has_on_load: bool,
     /// The names of the old version's funs whose behavior changed.
     pub changed_funs: BTreeSet<String>,
-    /// `None` if relupd 0.3.0 has derived the relup.
+    /// What the old version's funs may do. `None` in a relup that relupd 0.3.0 stored.
     #[serde(default)]
     pub funs: Option<Funs>,
 }

@@ -51,8 +51,8 @@ fn held_shape(inputs: Inputs<'_>, index: usize, change: &ShapeChange) -> Option<
 
 /// Something that may hold this shape, and that was not searched.
 fn unsearched_place(inputs: Inputs<'_>, change: &ShapeChange, is_declared: bool) -> Option<String> {
-    let Inspection { opaque, skipped, unsearched, is_thorough, .. } = inputs.vm;
-    if matches!(change.shape, Shape::Stored { .. }) || (!is_declared && !is_thorough) {
+    let Inspection { opaque, skipped, unsearched, .. } = inputs.vm;
+    if matches!(change.shape, Shape::Stored { .. }) {
         return None;
     }
     if change.shape.is_reference() {

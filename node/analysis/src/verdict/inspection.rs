@@ -32,9 +32,6 @@ pub struct Inspection {
     pub opaque: BTreeMap<String, u64>,
     /// Processes and tables that did not answer in time or are too large, each described in words.
     pub skipped: Vec<String>,
-    /// Whether the VM has looked for all that it was asked about. One that relupd 0.3.0 started knows only the first four
-    /// shapes, and reports none of what follows.
-    pub is_thorough: bool,
     /// What could not be searched, in words, by the module, the application and the table that it belongs to.
     pub unsearched: BTreeMap<String, String>,
     /// Like `unsearched`, for the closures on the stacks of opaque processes, which hide the funs that they have captured.

@@ -15,7 +15,7 @@ pub(super) struct KeptState {
     pub(super) feeding_unknown_places: BTreeSet<String>,
 }
 
-/// `None` if the relup does not list its candidates, or the VM is too old to look for them.
+/// Finds the holders that outlive the upgrade. `None` if the relup lists no candidates, or the VM has not looked for them.
 pub(super) fn find(inputs: Inputs<'_>) -> Option<KeptState> {
     let Inputs { changes, vm, accepted, .. } = inputs;
     if inputs.is_inspected && vm.holders.is_none() {

@@ -127,8 +127,7 @@ impl Renderer {
         what: &'static str,
         version: &ReleaseVersion,
     ) -> Result<bool> {
-        let is_named =
-            async { names_site_file(self.next_start(None).await).map_err(|error| from_link(what, error)) };
+        let is_named = async { self.names_site_file().await.map_err(|error| from_link(what, error)) };
         self.needs_completion(what, version, is_named).await
     }
 
@@ -139,10 +138,16 @@ impl Renderer {
         version: &ReleaseVersion,
     ) -> Result<bool> {
         let is_named = async {
-            let answer = names_site_file(self.next_start(None).await);
+            let answer = self.names_site_file().await;
             Ok(answer.ok_or_debug("cannot query the VM's variables") == Some(true))
         };
         self.needs_completion(what, version, is_named).await
+    }
+
+    /// Whether one of the app's variables names a configuration file for the start script.
+    async fn names_site_file(&self) -> Result<bool, LinkError> {
+        let next = self.next_start(None).await?;
+        Ok(SITE_FILES.iter().any(|name| next.environment.contains_key(OsStr::new(name))))
     }
 
     /// `is_named` tells whether one of the app's variables names a configuration file. It queries the VM, so it is
@@ -315,16 +320,6 @@ struct NextStart {
     removed: Vec<String>,
 }
 
-/// Whether one of the app's variables names a configuration file for the start script.
-fn names_site_file(next: Result<NextStart, LinkError>) -> Result<bool, LinkError> {
-    match next {
-        Ok(next) => Ok(SITE_FILES.iter().any(|name| next.environment.contains_key(OsStr::new(name)))),
-        // The link of a VM that an older relupd started may not support the request.
-        Err(LinkError::Failed(..)) => Ok(false),
-        Err(error) => Err(error),
-    }
-}
-
 /// A file that works at boot can fail in a helper VM, for lack of these variables.
 fn naming_removed(mut failure: Message, removed: &[String]) -> Message {
     if !removed.is_empty() {
@@ -334,7 +329,7 @@ fn naming_removed(mut failure: Message, removed: &[String]) -> Message {
     failure
 }
 
-/// Links the release handler's configuration to the rendered one. A format 1 release has its shipped configuration at
+/// Links the release handler's configuration to the rendered one. A release in the shared layout has its shipped configuration at
 /// that path, so a copy is kept next to the link.
 fn link_configuration(layout: &Layout, version: &ReleaseVersion, completed: &Path) -> Result<(), PathError> {
     let release = layout.release(version);
@@ -492,14 +487,5 @@ mod tests {
             None
         );
         assert_eq!(StartAttempt::unknown("no VM".to_owned()).provider_failure(), None);
-    }
-
-    #[test]
-    fn a_vm_that_does_not_answer_may_have_a_site_file() {
-        let environment = BTreeMap::from([(OsString::from(SITE_FILES[0]), OsString::from("/etc/shop"))]);
-        assert!(names_site_file(Ok(NextStart { environment, removed: Vec::new() })).unwrap());
-        assert!(!names_site_file(Err(LinkError::other("function_clause".to_owned()))).unwrap());
-        assert!(names_site_file(Err(LinkError::TimedOut(Duration::ZERO))).is_err());
-        assert!(names_site_file(Err(LinkError::Gone)).is_err());
     }
 }

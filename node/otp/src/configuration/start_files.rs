@@ -81,7 +81,7 @@ pub(crate) fn completes_configuration(layout: &Layout, version: &ReleaseVersion)
     }
 }
 
-/// Whether a format 1 release, which relupd starts without a name, has a script that would name its VM.
+/// Whether a release in the shared layout, which relupd starts without a name, has a script that would name its VM.
 pub(crate) fn gets_new_name(
     layout: &Layout,
     name: &ReleaseName,
@@ -127,7 +127,7 @@ pub(crate) fn opens_distribution(
         Some("name") if variable("RELEASE_NODE").is_some_and(is_remote) => true,
         Some(_) | None => words.iter().any(|word| word == "-name" || word == "-sname"),
     };
-    // Only the app can read the rendered configuration of a format 1 release. Such a VM counts as open.
+    // Only the app can read the rendered configuration of a release in the shared layout. Such a VM counts as open.
     let is_configured =
         read("sys.config").is_ok_and(|text| String::from_utf8_lossy(&text).contains(INTERFACE));
     let is_bound = has(INTERFACE) || is_configured;

@@ -29,7 +29,10 @@ impl Committer {
     pub(crate) async fn drain_old_code(&self, transition: &Transition, purge: Purge) -> Result<Drained> {
         let nonce = || self.vm.link.boot_nonce().ok_or(DriverError::VmGone { what: DRAIN });
         let before = nonce()?;
-        if let Some(from) = transition.hot_from() {
+        // An outdated VM never loads code again, so its old code is safe.
+        if let Some(from) = transition.hot_from()
+            && !self.vm.facts().await.map_err(|error| from_link(DRAIN, error))?.is_outdated
+        {
             let modules = self.relups.replaced_modules(DRAIN, from, &transition.to.version).await?;
             let in_old_code = self.vm.wait_for_old_code(&modules, self.settings.timeouts.drain).await?;
             match purge {

@@ -18,6 +18,7 @@ use relupd_core::spec::HotOptions;
 use relupd_core::words::seen;
 use relupd_core::{Message, message};
 use relupd_host::files::blocking;
+use relupd_release::verdict::RestartCause;
 use relupd_sys::failure::LogFailure as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,6 +58,7 @@ impl HotInstaller {
                 return Ok(());
             }
             expect(WHAT, &observed, from, &transition.operation)?;
+            self.expect_current_link(WHAT).await?;
             self.instance.save_launch(from).await?;
             let is_derived = self.relups.derived(from, &transition.to.version).await?.is_some();
             if !is_derived {
@@ -76,6 +78,14 @@ impl HotInstaller {
         }
         let reason = message!("expected {}, but {}", transition.to.version, seen(&after));
         Err(DriverError::Failed { what: WHAT, reason })
+    }
+
+    /// Asks for a restart if the VM is outdated. An older relupd may have planned or begun the rollout.
+    pub(crate) async fn expect_current_link(&self, what: &'static str) -> Result<()> {
+        if self.vm.facts().await.map_err(|error| from_link(what, error))?.is_outdated {
+            return Err(DriverError::NeedsRestart { reason: RestartCause::OlderVm.to_string().into() });
+        }
+        Ok(())
     }
 
     /// Applies one relup, up or down. If the response is lost or invalid, the caller must observe the result.
@@ -109,8 +119,8 @@ impl HotInstaller {
         }
     }
 
-    /// After a crash past the point of no return, OTP responds first and then restarts the VM. Waits for that restart,
-    /// so that the next observation finds a VM.
+    /// Waits for the restart that may follow a failed installation, so that the next observation finds a VM. After a
+    /// crash past the point of no return, OTP responds first and then restarts the VM.
     pub(crate) async fn after_failed_install(&self, what: &'static str, error: LinkError) -> DriverError {
         let mut liveness = self.vm.link.liveness();
         let gone = async move {
@@ -155,7 +165,7 @@ impl HotInstaller {
         let relup = self.relups.relup_between(what, from, to).await?;
         let suspended = relup.map(|relup| relup.suspended()).unwrap_or_default();
         let late = self.vm.unsuspendable(suspended.iter().map(String::as_str), limit).await;
-        match late.map_err(|error| from_link(what, error))?.unwrap_or_default().first() {
+        match late.map_err(|error| from_link(what, error))?.first() {
             None => Ok(()),
             Some(late) => {
                 let reason = format!("{late} within {limit:?}, which would keep other processes suspended");

@@ -67,6 +67,7 @@ impl Restorer {
             if !observed.is_consistent() || observed.version() != Some(&transition.to.version) {
                 return Err(DriverError::refused(WHAT, seen(&observed), "roll back by restart"));
             }
+            self.hot.expect_current_link(WHAT).await?;
             self.clear_old_code(from, &transition.to.version).await;
             // The upgrade has already used the operation's own id.
             let operation = format!("{}/down", transition.operation);

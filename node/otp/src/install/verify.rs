@@ -40,8 +40,9 @@ impl Verifier {
             self.log_missing_applications(WHAT, &transition.to.version).await;
             return Ok(None);
         };
+        let facts = self.vm.facts().await.map_err(|error| from_link(WHAT, error))?;
         // The installation reports this too, but a daemon that died meanwhile has lost that answer.
-        if self.vm.facts().await.map_err(|error| from_link(WHAT, error))?.is_incomplete {
+        if facts.is_incomplete {
             return Err(failed(message!("{AFTER_LOAD}or the restart of a child did not succeed")));
         }
         let reading =
@@ -57,7 +58,9 @@ impl Verifier {
         if !missing.is_empty() {
             return Err(failed(message!("applications not running after the relup: {}", missing.join(", "))));
         }
-        self.expect_answers(WHAT, transition).await?;
+        if !facts.is_outdated {
+            self.expect_answers(WHAT, transition).await?;
+        }
         let Some(reading) = reading else { return Ok(None) };
         if !reading.passed_over.is_empty() {
             let names = reading.passed_over.join("; ");
@@ -82,7 +85,7 @@ impl Verifier {
         let suspended = relup.map(|relup| relup.suspended()).unwrap_or_default();
         let limit = self.settings.timeouts.answer;
         let unfit = self.vm.unsuspendable(suspended.iter().map(String::as_str), limit).await;
-        let unfit = unfit.map_err(|error| from_link(what, error))?.unwrap_or_default();
+        let unfit = unfit.map_err(|error| from_link(what, error))?;
         let suspended: Vec<&str> =
             unfit.iter().filter(|unfit| unfit.is_suspended).map(|unfit| unfit.process.as_str()).collect();
         if suspended.is_empty() {

@@ -5,7 +5,6 @@ pub(crate) mod files;
 pub(crate) mod linked;
 
 use crate::error::{Result, from_link};
-use crate::link::LinkError;
 use crate::observe::classify::VmState;
 use crate::observe::observer::Observer;
 use crate::root::release_root::ReleaseRoot;
@@ -42,13 +41,10 @@ pub(crate) struct AppInstance {
 
 impl AppInstance {
     pub(crate) async fn started_with(&self) -> Result<SettingsId> {
-        let started = match self.vm.process_environment().await {
-            Ok(environment) => environment.get(OsStr::new(SETTINGS)).cloned(),
-            // The link of a VM that an older relupd started may not support this request.
-            Err(LinkError::Failed(..)) => None,
-            Err(error) => return Err(from_link("query the settings", error)),
-        };
-        let started = started.and_then(|settings| settings.to_str()?.parse().ok());
+        let environment = self.vm.process_environment().await;
+        let environment = environment.map_err(|error| from_link("query the settings", error))?;
+        let started =
+            environment.get(OsStr::new(SETTINGS)).and_then(|settings| settings.to_str()?.parse().ok());
         Ok(started.unwrap_or(SettingsId::UNNUMBERED))
     }
 

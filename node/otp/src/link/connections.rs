@@ -109,5 +109,5 @@ pub(crate) fn name_of(request: &Term) -> String {
     tag.unwrap_or("something").to_owned()
 }
 
-/// An older link answers this request with an error, which serves just as well.
+/// The request that checks whether a VM responds. An outdated VM may answer with an error, which serves just as well.
 pub(super) const PING: &str = "ping";

@@ -19,8 +19,8 @@ pub enum FailureKind {
     },
     /// The console session no longer exists.
     SessionEnded,
-    /// An older relupd started the VM, and its link does not know the request.
-    UnknownRequest,
+    /// An older relupd started the VM, and its link does not know the request or cannot say what failed.
+    OlderLink,
     Other,
 }
 
@@ -40,31 +40,12 @@ impl FailureKind {
         match tag.as_atom() {
             Some("stuck") => Self::Stuck,
             Some("session_ended") => Self::SessionEnded,
-            Some("unknown_request") => Self::UnknownRequest,
+            Some("unknown_request") => Self::OlderLink,
             _ => code_change().unwrap_or(Self::Other),
         }
     }
 
-    /// A VM keeps the link that it was launched with, and links up to relupd 0.3.0 send only the printed error. That
-    /// may hold pids and `...`, which do not parse, so this has to search the text.
-    pub(super) fn from_older_link(printed: &str) -> Self {
-        let is_stuck =
-            ["{still_suspended,", "{timeout,{sys,change_code"].iter().any(|tag| printed.contains(tag));
-        let code_change = || {
-            let mut parts = printed.strip_prefix("{error,{code_change_failed,")?.splitn(4, ',').skip(1);
-            let (module, old_version, reason) = (parts.next()?, parts.next()?, parts.next()?);
-            let reason = reason.strip_suffix("}}").unwrap_or(reason).to_owned();
-            Some(Self::CodeChange { module: module.to_owned(), old_version: old_version.to_owned(), reason })
-        };
-        match printed {
-            "ended" => Self::SessionEnded,
-            "{error,function_clause}" => Self::UnknownRequest,
-            _ if is_stuck => Self::Stuck,
-            _ => code_change().unwrap_or(Self::Other),
-        }
-    }
-
-    /// `mask` removes secrets, which the reason of a crash may quote.
+    /// Removes secrets with `mask`, because the reason of a crash may quote them.
     pub(super) fn masked(self, mask: impl Fn(&str) -> String) -> Self {
         match self {
             Self::CodeChange { module, old_version, reason } => Self::CodeChange {
@@ -72,7 +53,7 @@ impl FailureKind {
                 old_version: mask(&old_version),
                 reason: mask(&reason),
             },
-            Self::Stuck | Self::SessionEnded | Self::UnknownRequest | Self::Other => self,
+            Self::Stuck | Self::SessionEnded | Self::OlderLink | Self::Other => self,
         }
     }
 
@@ -85,7 +66,7 @@ impl FailureKind {
                     shorten(reason)
                 )
             }
-            Self::Stuck | Self::SessionEnded | Self::UnknownRequest | Self::Other => shorten(printed),
+            Self::Stuck | Self::SessionEnded | Self::OlderLink | Self::Other => shorten(printed),
         }
     }
 }
@@ -107,32 +88,27 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_and_the_text_of_an_older_link_mean_the_same() {
-        use FailureKind::{Other, SessionEnded, Stuck, UnknownRequest};
-        for (tag, printed, expected) in [
-            ("stuck", "{error,{still_suspended,change_code,<0.9.0>}}", Stuck),
-            ("stuck", "{error,{code_change_failed,<0.9.0>,shop,1,{timeout,{sys,change_code,[...]}}}}", Stuck),
-            ("session_ended", "ended", SessionEnded),
-            ("unknown_request", "{error,function_clause}", UnknownRequest),
-            ("other", "{error,suspended}", Other),
-            ("{from_a_newer_link, 1}", "{exit,{function_clause,[]}}", Other),
+    fn a_tag_names_the_kind_of_failure() {
+        for (tag, expected) in [
+            ("stuck", FailureKind::Stuck),
+            ("session_ended", FailureKind::SessionEnded),
+            ("unknown_request", FailureKind::OlderLink),
+            ("other", FailureKind::Other),
+            ("{from_a_newer_link, 1}", FailureKind::Other),
         ] {
             assert_eq!(from_tag(tag), expected, "{tag}");
-            assert_eq!(FailureKind::from_older_link(printed), expected, "{printed}");
         }
     }
 
     #[test]
     fn a_crash_in_code_change_names_the_module_and_no_secret() {
         let printed = "{error,{code_change_failed,<0.270.0>,shop_counter,2,{'EXIT',{hunter2,[]}}}}";
-        let tagged =
+        let kind =
             from_tag(r#"{code_change_failed, <<"shop_counter">>, <<"2">>, <<"{'EXIT',{hunter2,[]}}">>}"#);
-        for kind in [tagged, FailureKind::from_older_link(printed)] {
-            assert_eq!(
-                kind.masked(|text| text.replace("hunter2", "***")).explain(printed),
-                "code_change of shop_counter (from version 2) failed with {'EXIT',{***,[]}}"
-            );
-        }
+        assert_eq!(
+            kind.masked(|text| text.replace("hunter2", "***")).explain(printed),
+            "code_change of shop_counter (from version 2) failed with {'EXIT',{***,[]}}"
+        );
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use super::connections::{LinkError, PING, SlotVm, VmConnection, VmRegistry, VmRequest, name_of};
 use super::failure::FailureKind;
-use crate::vm::answers::{LinkVersion, VmDescription, as_text};
+use crate::vm::answers::{VmDescription, as_text};
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use relupd_core::driver::Liveness;
@@ -123,7 +123,7 @@ impl Acceptor {
         info!(%boot_nonce, os_pid = facts.os_pid, life = %slot, "link: VM connected");
         self.board.change(|vms| vms.each[slot as usize] = SlotVm::connected(connection));
 
-        let end = exchange(frames, received, facts.link).await;
+        let end = exchange(frames, received, facts.is_outdated).await;
 
         // A newer connection may have taken over while this one was closing.
         let mine = |connection: &VmConnection| connection.requests.same_channel(&requests);
@@ -189,10 +189,10 @@ struct PendingRequest {
 async fn exchange(
     mut frames: Framed<UnixStream, LengthDelimitedCodec>,
     mut requests: mpsc::Receiver<VmRequest>,
-    link: LinkVersion,
+    is_outdated: bool,
 ) -> End {
-    // An older link closes the connection on a form that it does not know.
-    let form = if link >= LinkVersion::TAGS { "tagged_request" } else { "request" };
+    // The link of an outdated VM may close the connection on a tagged request.
+    let form = if is_outdated { "request" } else { "tagged_request" };
     let mut pending: HashMap<u64, PendingRequest> = HashMap::new();
     let mut next = 0_i32;
     loop {
@@ -245,11 +245,7 @@ fn reply(frame: &[u8]) -> Option<(u64, Result<Term, LinkError>)> {
     let answer = match (status.as_atom()?, rest) {
         ("ok", [answer]) => Ok(answer.clone()),
         ("error", [printed, tag]) => Err(LinkError::Failed(as_text(printed)?, FailureKind::from_tag(tag))),
-        ("error", [printed]) => {
-            let printed = as_text(printed)?;
-            let kind = FailureKind::from_older_link(&printed);
-            Err(LinkError::Failed(printed, kind))
-        }
+        ("error", [printed]) => Err(LinkError::Failed(as_text(printed)?, FailureKind::OlderLink)),
         _ => return None,
     };
     Some((number.as_u64()?, answer))
@@ -282,11 +278,11 @@ mod tests {
     }
 
     #[test]
-    fn the_text_of_an_error_counts_only_if_there_is_no_tag() {
+    fn an_error_without_a_tag_comes_from_an_older_link() {
         for (tag, expected) in [
             (Some("stuck"), FailureKind::Stuck),
             (Some("other"), FailureKind::Other),
-            (None, FailureKind::SessionEnded),
+            (None, FailureKind::OlderLink),
         ] {
             let mut error = vec![Term::atom("error"), Term::Binary("ended".into())];
             error.extend(tag.map(Term::atom));

@@ -8,14 +8,14 @@ use crate::observe::digests::ModuleDigests;
 use crate::relup::Relups;
 use crate::root::release_root::ReleaseRoot;
 use crate::settings::ErlangSettings;
-use crate::vm::{LinkVersion, VmClient};
+use crate::vm::VmClient;
 use relupd_analysis::{Changes, is_platform, verdict_on, verdict_without_vm};
+use relupd_core::chain;
 use relupd_core::checks::{CheckName, verdict};
 use relupd_core::driver::{Check, CheckResult, CheckStatus, DriverError, PlannedCheck};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::spec::{HotOptions, HotPolicy};
-use relupd_core::{chain, message};
-use relupd_host::driver::checks::{check, failed, not_hot, reason_and_remedy, warning};
+use relupd_host::driver::checks::{check, failed, not_hot, reason_and_remedy};
 use relupd_release::relup::Scripts;
 use relupd_release::verdict::{Accepted, RestartCause, UpgradeVerdict};
 use std::collections::BTreeSet;
@@ -58,23 +58,14 @@ impl HotChecks {
 
     /// The part of the verdict that can change from one moment to the next.
     pub(crate) async fn inspect(&self, changes: &Changes, hot: &HotPolicy) -> Result<UpgradeVerdict> {
-        let (accepted, children) = (&hot.accepted(), &hot.restart_children);
-        let link = self.vm.facts().await.map_err(|error| from_link(WHAT, error))?.link;
-        let is_older = link < LinkVersion::DERIVES;
-        let cannot_reload = link < LinkVersion::RELOADS && hot.after_load.is_some();
-        let renews = changes.renews_connections && !changes.remounts.is_empty();
-        let needs_holders = accepted.refuses_state && !changes.is_shipped;
-        let is_unprotected =
-            link < LinkVersion::SAFE_POINTS && (renews || needs_holders || changes.work(accepted).is_some());
-        if cannot_reload || is_unprotected || (is_older && !(changes.is_shipped && children.is_empty())) {
+        let accepted = &hot.accepted();
+        if self.vm.facts().await.map_err(|error| from_link(WHAT, error))?.is_outdated {
             return Ok(verdict_without_vm(changes, RestartCause::OlderVm, accepted));
         }
         // For a shipped relup, nothing but a changed shape depends on the VM.
-        if is_older || (changes.is_shipped && changes.shapes.is_empty()) {
+        if changes.is_shipped && changes.shapes.is_empty() {
             return Ok(verdict_on(changes, None, accepted));
         }
-        let changes =
-            if link < LinkVersion::MORE_HOLDERS { &changes.clone().for_vm_of_0_5() } else { changes };
         Ok(match self.vm.inspect(changes, hot).await {
             Ok(seen) => {
                 // This lets a verdict be reproduced without the VM. It holds names and counts, and no values.
@@ -131,10 +122,14 @@ impl HotChecks {
             Err(result) => return Ok(vec![check(CheckName::RELUP_UP, result).into(), handler.into()]),
         };
         let mut checks = vec![check(CheckName::RELUP_UP, CheckResult::Passed).into()];
-        checks.extend(verdict::checks(&self.verdict_from(raw, from, &changes, hot).await?));
+        let verdict = self.verdict_from(raw, from, &changes, hot).await?;
+        checks.extend(verdict::checks(&verdict));
         let has_handler = handler.result == CheckResult::Passed;
         checks.push(handler.into());
-        if has_handler && (purpose.plan().is_none() || !scripts.acts_when_checked()) {
+        if !has_handler || verdict.reasons.iter().any(|reason| reason.cause == RestartCause::OlderVm) {
+            return Ok(checks);
+        }
+        if purpose.plan().is_none() || !scripts.acts_when_checked() {
             let agrees = match self.relups.expect_relup(WHAT, from, to).await {
                 Ok(()) => CheckResult::Passed,
                 Err(DriverError::Refused { reason, .. }) => {
@@ -145,10 +140,8 @@ impl HotChecks {
             };
             checks.push(check(CheckName::WOULD_INSTALL, agrees).into());
         }
-        if has_handler {
-            checks.push(self.check_processes_answer(&scripts.suspended()).await?.into());
-            checks.push(self.check_old_code(&scripts.replaced()).await?.into());
-        }
+        checks.push(self.check_processes_answer(&scripts.suspended()).await?.into());
+        checks.push(self.check_old_code(&scripts.replaced()).await?.into());
         Ok(checks)
     }
 
@@ -157,11 +150,8 @@ impl HotChecks {
         let (Some(expression), VmState::Answers(_)) = (&hot.after_load, &raw.process) else {
             return Ok(None);
         };
-        let link = |error| from_link(WHAT, error);
-        if self.vm.facts().await.map_err(link)?.link < LinkVersion::RELOADS {
-            return Ok(None);
-        }
-        Ok(self.vm.syntax_errors(expression).await.map_err(link)?.into_iter().next().map(|error| {
+        let errors = self.vm.syntax_errors(expression).await.map_err(|error| from_link(WHAT, error))?;
+        Ok(errors.into_iter().next().map(|error| {
             let reason = format!("`after_load` is not a valid expression: {error}");
             check(CheckName::AFTER_LOAD, failed(reason, "correct `eval` in [upgrade.after_load]"))
         }))
@@ -251,19 +241,14 @@ impl HotChecks {
     async fn check_processes_answer(&self, suspended: &BTreeSet<String>) -> Result<Check> {
         let limit = self.settings.timeouts.answer;
         let unfit = self.vm.unsuspendable(suspended.iter().map(String::as_str), limit).await;
-        let result = match unfit.map_err(|error| from_link(WHAT, error))? {
-            Some(unfit) if unfit.is_empty() => CheckResult::Passed,
-            Some(unfit) => {
-                let unfit: Vec<String> = unfit.iter().map(ToString::to_string).collect();
-                let reason = format!("OTP cannot suspend the app's processes: {}", unfit.join("; "));
-                not_hot(reason, "find out what is blocking these processes, or upgrade by restart")
-            }
-            None => {
-                let text = "the VM was started by an older relupd and cannot be queried safely";
-                warning(message!("{text}"; hint: "restart the app to enable this check"))
-            }
-        };
-        Ok(check(CheckName::SUSPENDABLE, result))
+        let unfit = unfit.map_err(|error| from_link(WHAT, error))?;
+        if unfit.is_empty() {
+            return Ok(check(CheckName::SUSPENDABLE, CheckResult::Passed));
+        }
+        let unfit: Vec<String> = unfit.iter().map(ToString::to_string).collect();
+        let reason = format!("OTP cannot suspend the app's processes: {}", unfit.join("; "));
+        let remedy = "find out what is blocking these processes, or upgrade by restart";
+        Ok(check(CheckName::SUSPENDABLE, not_hot(reason, remedy)))
     }
 
     /// `old-code`: no process runs code that the installation would purge.

@@ -2,25 +2,19 @@
 
 use super::{CheckedFor, WHAT};
 use crate::configuration::{Renderer, StartAttempt, StartOutcome};
-use crate::error::{Result, from_link};
-use crate::launcher::erlexec::SCRIPT_VARIABLES;
-use crate::launcher::script::given_as;
-use crate::link::LinkError;
+use crate::error::Result;
 use crate::observe::classify::{RawState, VmState};
 use crate::queries::app_vm::AppVm;
-use crate::vm::VmClient;
 use relupd_core::Message;
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult, Method, Transition};
 use relupd_core::ids::ReleaseVersion;
 use relupd_host::driver::checks::{check, failed, not_hot};
-use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::{OsStr, OsString};
+use std::collections::BTreeSet;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::Arc;
 
 pub(crate) struct StartChecks {
-    pub(crate) vm: VmClient,
     pub(crate) app_vm: AppVm,
     pub(crate) renderer: Arc<Renderer>,
 }
@@ -105,17 +99,6 @@ impl StartChecks {
 
     /// `configuration`: a hot upgrade reads one file, and resets every parameter that came from any other.
     pub(crate) async fn check_one_configuration(&self) -> Result<CheckResult> {
-        let environment = match self.vm.process_environment().await {
-            // Older links may not support this request.
-            Err(LinkError::Failed(..)) => BTreeMap::new(),
-            answer => answer.map_err(|error| from_link(WHAT, error))?,
-        };
-        if has_lost_site_file(&environment) {
-            return Ok(not_hot(
-                "the VM was started by relupd 0.2.0, which did not record the value of RELEASE_SYS_CONFIG",
-                "run `relupctl app restart APP` once",
-            ));
-        }
         let arguments = self.app_vm.arguments().await?;
         let own = arguments.iter().take_while(|word| *word != "-extra");
         let mut is_file = false;
@@ -134,34 +117,5 @@ impl StartChecks {
             ),
             _ => CheckResult::Passed,
         })
-    }
-}
-
-/// Whether the VM was given `RELEASE_SYS_CONFIG`, but the value was not saved before Mix's script overwrote it.
-fn has_lost_site_file(environment: &BTreeMap<OsString, OsString>) -> bool {
-    const NAME: &str = "RELEASE_SYS_CONFIG";
-    let own = environment.get(OsStr::new(SCRIPT_VARIABLES)).map(|names| names.to_string_lossy());
-    let set_by_script = |name| own.as_ref().is_some_and(|own| own.split(' ').any(|set| set == name));
-    let is_mix = set_by_script("RELEASE_COMMAND");
-    is_mix && !set_by_script(NAME) && !environment.contains_key(OsStr::new(&given_as(NAME)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_site_file_is_lost_only_if_it_was_given_and_not_recorded() {
-        let is_lost = |set_by_script: &str, more: &str| {
-            let variables =
-                [("RELEASE_SYS_CONFIG", "/tmp/copy"), (SCRIPT_VARIABLES, set_by_script), (more, "/etc/site")];
-            has_lost_site_file(
-                &variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
-            )
-        };
-        assert!(is_lost("RELEASE_COMMAND", "OTHER"));
-        assert!(!is_lost("RELEASE_COMMAND", "RELUPD_GIVEN_RELEASE_SYS_CONFIG"));
-        assert!(!is_lost("RELEASE_COMMAND RELEASE_SYS_CONFIG", "OTHER"));
-        assert!(!is_lost("RELEASE_VSN", "OTHER"), "a relx VM gets the variable in a hot upgrade");
     }
 }

@@ -276,7 +276,7 @@ impl AppVm {
             Err(LinkError::Failed(_, FailureKind::SessionEnded)) => {
                 Err(failed("the shell exited or the VM restarted".into()))
             }
-            Err(LinkError::Failed(_, FailureKind::UnknownRequest)) => Err(failed(message!(
+            Err(LinkError::Failed(_, FailureKind::OlderLink)) => Err(failed(message!(
                 "it was started by an older relupd"; hint: "run `relupctl app restart {}`", self.app
             ))),
             Err(error) => Err(failed(error.to_string().into())),

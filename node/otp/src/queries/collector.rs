@@ -15,9 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) async fn sample(link: &Link) -> Result<Sample, String> {
     let request = Term::Tuple(vec![Term::atom("sample"), atoms(platform_applications())]);
     let answer = link.request(request, TIMEOUT).await.map_err(|error| match error {
-        LinkError::Failed(_, FailureKind::UnknownRequest) => {
-            "the VM was started by an older relupd".to_owned()
-        }
+        LinkError::Failed(_, FailureKind::OlderLink) => "the VM was started by an older relupd".to_owned(),
         error => error.to_string(),
     })?;
     if !flag(&answer, "sees_errors") {

@@ -8,8 +8,8 @@
 //! ROOT/current -> versions/VSN   the permanent pointer
 //! ```
 //!
-//! Format 1 releases share `ROOT/lib` and keep their own files in `ROOT/releases/VSN`. Their permanent pointer is
-//! `ROOT/releases/start_erl.data`, which applies only if there is no `current`.
+//! Releases in the shared layout use `ROOT/lib` and keep their own files in `ROOT/releases/VSN`. Their permanent
+//! pointer is `ROOT/releases/start_erl.data`, which applies only if there is no `current`.
 
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion};
 use relupd_core::slots::Slot;
@@ -82,7 +82,7 @@ impl Layout {
         ReleaseTree { root: self.versions().join(version.as_str()) }
     }
 
-    /// The tree that format 1 releases share.
+    /// The tree of the shared layout.
     pub(crate) fn shared(&self) -> ReleaseTree {
         ReleaseTree { root: self.root.clone() }
     }
@@ -214,7 +214,7 @@ pub(crate) fn built_as(tree: &Path, version: &ReleaseVersion) -> ReleaseVersion 
     target.and_then(|target| target.to_str()?.parse().ok()).unwrap_or_else(|| version.clone())
 }
 
-/// The shipped configuration of a format 1 release, in the release's own directory.
+/// The shipped configuration of a release in the shared layout, in the release's own directory.
 pub(crate) const SHIPPED: &str = ".relupd-shipped-sys.config";
 
 /// Names the runtime system of a release, in the release's own directory.

@@ -1,4 +1,4 @@
-//! Places format 1 releases, which share one `lib` directory. Existing directories must match byte for byte. Missing
+//! Places releases in the shared layout, with one `lib` for all. Existing directories must match byte for byte. Missing
 //! ones are renamed into place.
 
 use crate::root::disk::RegisteredReleases;

@@ -1,6 +1,6 @@
-//! Places each release in its own directory (format 11 and later), and creates two more directories for it. One is the
-//! release handler's view: mostly links, plus relupd's files, which override shipped ones without modifying them. The
-//! other, nested in that view, is the tree that the release's start script sees.
+//! Places each release in its own directory, and creates two more directories for it. One is the release handler's
+//! view: mostly links, plus relupd's files, which override shipped ones without modifying them. The other, nested in
+//! that view, is the tree that the release's start script sees.
 
 use super::disk::has_entry;
 use super::shared::fill;

@@ -2,7 +2,6 @@
 
 use super::Placer;
 use crate::error::{Result, from_link};
-use crate::link::LinkError;
 use crate::root::disk::{self, RegisteredReleases};
 use crate::root::layout::Layout;
 use crate::root::{standalone, writable};
@@ -106,14 +105,11 @@ impl Placer {
     /// also needs every release that it has run since: a process may have kept a path into it, or loaded a NIF from it.
     async fn vm_uses(&self, parts: &ReleaseDirectories) -> Result<bool> {
         let facts = self.vm.facts().await.map_err(|error| from_link(REMOVE, error))?;
-        match self.vm.paths().await {
-            Ok(paths) => {
-                Ok(facts.may_have_run(parts.version.as_str()) || paths.iter().any(|path| parts.holds(path)))
-            }
-            // An older relupd started the VM, and its link does not support this request.
-            Err(LinkError::Failed(..)) => Ok(true),
-            Err(error) => Err(from_link(REMOVE, error)),
+        if facts.may_have_run(parts.version.as_str()) {
+            return Ok(true);
         }
+        let paths = self.vm.paths().await.map_err(|error| from_link(REMOVE, error))?;
+        Ok(paths.iter().any(|path| parts.holds(path)))
     }
 }
 

@@ -9,6 +9,9 @@ use std::time::Duration;
 
 pub(crate) type Md5 = [u8; 16];
 
+/// The revision of the link in relupd 0.6.0, which is the oldest that can upgrade a VM hot.
+const OLDEST_HOT_REVISION: u64 = 8;
+
 /// The VM's description of itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct VmDescription {
@@ -31,35 +34,9 @@ pub(crate) struct VmDescription {
     installed: Option<Vec<String>>,
     /// Whether a relup from appups may have run since the VM booted. Such a relup can leave old code behind.
     pub(crate) has_run_appups: bool,
-    /// A VM keeps the version of the link that it was launched with.
-    pub link: LinkVersion,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LinkVersion(u64);
-
-impl LinkVersion {
-    /// The first version that can query processes safely. Older links treat an application's top process as a
-    /// supervisor, and the VM exits if it is not one.
-    pub(super) const HARMLESS: Self = Self(2);
-
-    /// The first version that reports a suspension as soon as it exceeds a limit.
-    pub(super) const LIMITS: Self = Self(3);
-
-    /// The first version that installs derived relups, and restarts children.
-    pub(crate) const DERIVES: Self = Self(4);
-
-    /// The first version that tags errors and suspended processes.
-    pub(crate) const TAGS: Self = Self(5);
-
-    /// The first version that evaluates `after_load`.
-    pub(crate) const RELOADS: Self = Self(6);
-
-    /// The first version that loads at a safe point, and renews channels and sockets.
-    pub(crate) const SAFE_POINTS: Self = Self(7);
-
-    /// The first version that looks for unregistered tables, process dictionaries, presence trackers and temporary files.
-    pub(crate) const MORE_HOLDERS: Self = Self(8);
+    /// Whether a relupd older than 0.6.0 started the VM, which keeps the link that it was launched with. relupd monitors
+    /// such a VM and commits its trial, but restarts it for every upgrade and rollback.
+    pub(crate) is_outdated: bool,
 }
 
 impl VmDescription {
@@ -74,12 +51,11 @@ impl VmDescription {
             applications: applications.into_iter().collect(),
             running: parse_list(term.get("running")?, as_name)?,
             stopping: term.get("phase")?.as_atom()? == "stopping",
-            // Older links do not report this.
             unfinished: term.get("unfinished").and_then(as_text),
             is_incomplete: or_default(term, "is_incomplete", as_bool)?,
             installed: term.get("installed").and_then(|versions| parse_list(versions, as_text)),
-            has_run_appups: term.get("has_run_appups").and_then(as_bool).unwrap_or(true),
-            link: LinkVersion(term.get("revision").and_then(Term::as_u64).unwrap_or(1)),
+            has_run_appups: or_default(term, "has_run_appups", as_bool)?,
+            is_outdated: or_default(term, "revision", Term::as_u64)? < OLDEST_HOT_REVISION,
         })
     }
 
@@ -195,19 +171,12 @@ pub(crate) struct Unsuspendable {
 }
 
 impl Unsuspendable {
-    const SUSPENDED: &str = "is suspended";
-
     /// Parses `{Process, Why}`, where the reason is either `suspended` or text to display.
     pub(super) fn parse(term: &Term) -> Option<Self> {
         let [process, why] = term.as_tuple()? else { return None };
         let is_suspended = why.as_atom() == Some("suspended");
-        let why = if is_suspended { Self::SUSPENDED.to_owned() } else { as_text(why)? };
+        let why = if is_suspended { "is suspended".to_owned() } else { as_text(why)? };
         Some(Self { process: as_text(process)?, why, is_suspended })
-    }
-
-    /// A VM keeps the link that it was launched with, and links before [`LinkVersion::TAGS`] send only text.
-    pub(super) fn from_older_link(term: &Term) -> Option<Self> {
-        Self::parse(term).map(|parsed| Self { is_suspended: parsed.why == Self::SUSPENDED, ..parsed })
     }
 }
 
@@ -240,17 +209,12 @@ impl Lingering {
             [process, module] => Some((as_text(process)?, as_text(module)?)),
             _ => None,
         };
-        if let Some([count, named, modules]) = term.as_tuple() {
-            return Some(Self {
-                count: usize::try_from(count.as_u64()?).ok()?,
-                named: parse_list(named, pair)?,
-                modules: parse_list(modules, as_name)?,
-            });
-        }
-        // Older links send only the list.
-        let named = parse_list(term, pair)?;
-        let modules = named.iter().map(|(_, module)| module.clone()).collect();
-        Some(Self { count: named.len(), named, modules })
+        let [count, named, modules] = term.as_tuple()? else { return None };
+        Some(Self {
+            count: usize::try_from(count.as_u64()?).ok()?,
+            named: parse_list(named, pair)?,
+            modules: parse_list(modules, as_name)?,
+        })
     }
 }
 
@@ -332,28 +296,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_suspended_process_is_recognized_with_every_link() {
-        let fault = |why| Term::Tuple(vec![Term::Binary("shop".into()), why]);
-        let text = |why: &str| fault(Term::Binary(why.into()));
-        let tagged = Unsuspendable::parse(&fault(Term::atom("suspended"))).unwrap();
-        assert!(tagged.is_suspended);
-        assert_eq!(tagged.to_string(), "shop is suspended");
-        assert_eq!(Unsuspendable::from_older_link(&text("is suspended")), Some(tagged));
-        assert!(!Unsuspendable::parse(&text("is suspended")).unwrap().is_suspended);
-        assert!(!Unsuspendable::from_older_link(&text("does not answer")).unwrap().is_suspended);
+    fn only_the_tag_marks_a_process_as_suspended() {
+        let parsed = |why: &str| Unsuspendable::parse(&term(&format!(r#"{{"shop", {why}}}."#))).unwrap();
+        assert!(parsed("suspended").is_suspended);
+        assert_eq!(parsed("suspended").to_string(), "shop is suspended");
+        assert!(!parsed(r#""is suspended""#).is_suspended);
+    }
+
+    /// The description of a VM that booted version 1, with more fields.
+    fn description(more: &str) -> VmDescription {
+        let text = format!(
+            r#"#{{boot => "b", os_pid => 1, erts => "13", script => {{"shop", "1"}}, phase => started,
+                 handler => true, loaded => [], running => []{more}}}."#
+        );
+        VmDescription::parse(&term(&text)).unwrap()
+    }
+
+    #[test]
+    fn a_vm_is_outdated_if_a_relupd_before_0_6_started_it() {
+        // The first link reports no revision.
+        let revisions = ["", ", revision => 7", ", revision => 8", ", revision => 9"];
+        assert_eq!(revisions.map(|more| description(more).is_outdated), [true, true, false, false]);
     }
 
     #[test]
     fn a_vm_without_a_record_may_have_run_any_version() {
-        let run = |record: &str| {
-            let text = format!(
-                r#"#{{boot => "b", os_pid => 1, erts => "13", script => {{"shop", "1"}}, phase => started,
-                     handler => true, loaded => [], running => []{record}}}."#
-            );
-            let facts =
-                VmDescription::parse(&relupd_release::terms::consult_one(text.as_bytes()).unwrap()).unwrap();
-            ["1", "2", "3"].map(|version| facts.may_have_run(version))
-        };
+        let run = |record: &str| ["1", "2", "3"].map(|version| description(record).may_have_run(version));
         assert_eq!(run(", installed => []"), [true, false, false]);
         assert_eq!(run(r#", installed => ["2"]"#), [true, true, false]);
         assert_eq!(run(""), [true, true, true]);
@@ -378,7 +346,6 @@ mod tests {
     fn a_malformed_response_does_not_mean_that_no_process_runs_old_code() {
         let count = |text: &str| Lingering::parse(&term(text)).map(|found| found.count);
         assert_eq!(count(r#"{12, [{"cart", "shop"}], [shop]}."#), Some(12));
-        assert_eq!(count(r#"[{"cart", "shop"}]."#), Some(1));
         assert_eq!(count("{many, [], [shop]}."), None);
         assert_eq!(count("{12, [], unknown}."), None);
     }

@@ -70,12 +70,13 @@ pub(super) fn request(changes: &Changes, hot: &HotPolicy) -> Term {
         ("loops", system_loops(changes)),
         ("children", binaries(&hot.restart_children)),
         ("platform", atoms(platform_applications())),
-        ("names_holders", boolean(true)),
         ("boot", Term::List(facts.collect())),
         ("kept_funs", loaded(|funs| funs.kept_one_changed)),
         ("changed_funs", loaded(|funs| funs.any_changed)),
-        ("names_listers", boolean(true)),
         ("timed", names(&changes.timed_servers)),
+        // Only the VMs that 0.6.0 started need these two.
+        ("names_holders", boolean(true)),
+        ("names_listers", boolean(true)),
     ];
     map(request
         .into_iter()
@@ -269,7 +270,8 @@ fn add(
             seen.holders.get_or_insert_default().insert((existing(kind.as_atom()?, as_name(name)?)?, count));
         }
         ("waiting_at_boot", [module]) => record.waiting.extend([as_name(module)?]),
-        ("thorough", []) => seen.is_thorough = true,
+        // Only the daemons of 0.6.0 need this.
+        ("thorough", []) => {}
         ("old_funs", [module]) => seen.with_old_funs.extend([as_name(module)?]),
         ("idle_child", [module]) => seen.idle_children.extend([as_name(module)?]),
         ("boot_record", [is_complete]) => record.is_complete = *is_complete == boolean(true),
@@ -350,7 +352,8 @@ mod tests {
         for _ <- 1..3, do: :proc_lib.spawn(:timer, :sleep, [:infinity])
         shape = %{id: 0, pattern: {:tuple, :cart, 2}, modules: [], is_local: false}
         found = :relupd_inspect.observe(%{changed: [:timer], kept_funs: [], watched: [:erl_eval], shapes: [shape],
-                                          loops: [], remounts: [], children: [], platform: [:kernel, :stdlib]})
+                                          loops: [], remounts: [], children: [], platform: [:kernel, :stdlib],
+                                          boot: [], changed_funs: [], near: %{}, timed: []})
         :io.format(\"~w.\", [found])";
 
     #[test]
@@ -364,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_has_a_name_unless_the_vm_is_older() {
+    fn a_holder_has_a_name_if_the_vm_reports_one() {
         let parsed = |text: &str| holder(&consult_one(text.as_bytes()).unwrap()).unwrap();
         assert_eq!(parsed("persistent_term."), Holder::PersistentTerm);
         assert_eq!(parsed("process."), Holder::Process);

@@ -6,10 +6,10 @@ pub(crate) mod inspection;
 pub(crate) mod old_code;
 
 pub(super) use answers::{
-    HandlerStatus, Installed, LinkVersion, LoadedModule, Md5, ProcessesInOldCode, VmDescription, as_text,
+    HandlerStatus, Installed, LoadedModule, Md5, ProcessesInOldCode, VmDescription, as_text,
 };
 
-use crate::link::{Link, LinkError};
+use crate::link::{FailureKind, Link, LinkError};
 use crate::settings::Timeouts;
 use answers::{
     HandlerRelease, InstallRecord, Lingering, Unsuspendable, as_name, atoms, environment_fault,
@@ -87,31 +87,24 @@ impl VmClient {
         beams.iter().map(beam).collect::<Option<_>>().ok_or_else(unreadable)
     }
 
-    /// Processes of these modules that OTP could not suspend, with the reason. `None` if this VM's link is too old to
-    /// query them safely. Queries no process if there are no modules.
+    /// Processes of these modules that OTP could not suspend, with the reason. Queries no process if there are no
+    /// modules.
     pub(super) async fn unsuspendable<'a>(
         &self,
         modules: impl IntoIterator<Item = &'a str>,
         limit: Duration,
-    ) -> Result<Option<Vec<Unsuspendable>>, LinkError> {
+    ) -> Result<Vec<Unsuspendable>, LinkError> {
         let mut modules = modules.into_iter().peekable();
         if modules.peek().is_none() {
-            return Ok(Some(Vec::new()));
+            return Ok(Vec::new());
         }
-        let link = self.facts().await?.link;
-        if link < LinkVersion::HARMLESS {
-            return Ok(None);
-        }
-        let is_tagged = link >= LinkVersion::TAGS;
-        let query = if is_tagged { "unsuspendable" } else { "unanswering" };
-        let request = Term::Tuple(vec![Term::atom(query), atoms(modules), millis(limit)]);
+        let request = Term::Tuple(vec![Term::atom("unsuspendable"), atoms(modules), millis(limit)]);
         let answer = self.link.request(request, 3 * limit + QUERY_TIMEOUT).await?;
         let parsed = match answer.as_tuple() {
-            Some([_asked, faults]) if is_tagged => parse_list(faults, Unsuspendable::parse),
-            Some([_asked, faults]) => parse_list(faults, Unsuspendable::from_older_link),
+            Some([_asked, faults]) => parse_list(faults, Unsuspendable::parse),
             _ => None,
         };
-        parsed.map(Some).ok_or_else(|| malformed(query, &answer))
+        parsed.ok_or_else(|| malformed("unsuspendable", &answer))
     }
 
     /// The directories of the VM's runtime system and code path.
@@ -148,14 +141,12 @@ impl VmClient {
         &self,
         modules: &BTreeSet<String>,
     ) -> Result<ProcessesInOldCode, LinkError> {
-        let harmless = self.facts().await?.link >= LinkVersion::HARMLESS;
-        let query = if harmless { "lingering" } else { "in_old_code" };
         let (mut found, mut count) = (ProcessesInOldCode::default(), 0);
         let modules: Vec<&str> = modules.iter().map(String::as_str).collect();
         for part in modules.chunks(MODULES_AT_ONCE) {
             let answer =
-                self.query(Term::Tuple(vec![Term::atom(query), atoms(part.iter().copied())])).await?;
-            let lingering = Lingering::parse(&answer).ok_or_else(|| malformed(query, &answer))?;
+                self.query(Term::Tuple(vec![Term::atom("lingering"), atoms(part.iter().copied())])).await?;
+            let lingering = Lingering::parse(&answer).ok_or_else(|| malformed("lingering", &answer))?;
             count += lingering.count;
             found.modules.extend(lingering.modules);
             found
@@ -170,8 +161,7 @@ impl VmClient {
     }
 
     /// Parameters of the application environment that the file `config` sets but that are missing, or that have the
-    /// value from the file `other`. Only queried after an unfinished installation, which older links, lacking this
-    /// request, never report.
+    /// value from the file `other`.
     pub(super) async fn foreign_parameters(
         &self,
         config: &Path,
@@ -204,35 +194,22 @@ impl VmClient {
         timeouts: &Timeouts,
         hot: &HotPolicy,
     ) -> Result<Vec<String>, LinkError> {
-        let link = self.facts().await?.link;
-        // Older links cannot monitor suspensions, so fall back to OTP's own limit.
-        let code_change = if link < LinkVersion::LIMITS {
-            timeouts.abandon.unwrap_or(timeouts.code_change)
-        } else {
-            timeouts.code_change
-        };
-        let mut work =
-            vec![Term::atom("install"), Term::string(to), install_options(timeouts.code_change, code_change)];
-        if link >= LinkVersion::HARMLESS {
-            work.push(atoms(replaced.iter().map(String::as_str)));
-        }
-        if link >= LinkVersion::LIMITS {
-            work.extend(timeouts.abandon.map(millis));
-        }
-        let (install, children) = (Term::Tuple(work), inspection::binaries(&hot.restart_children));
-        // In one operation, the later steps also run if the daemon dies during the installation.
-        let expression = hot.after_load.as_ref();
-        if link >= LinkVersion::RELOADS && (expression.is_some() || !hot.restart_children.is_empty()) {
-            let limit = timeouts.install + expression.map_or(Duration::ZERO, |one| one.timeout);
-            let arguments = vec![install, children, after_load(expression)];
-            return self.run_for_problems(operation, "follow_up", arguments, limit).await;
-        }
-        self.run(operation, install, timeouts.install).await?;
-        if hot.restart_children.is_empty() {
+        let options = install_options(timeouts.code_change, timeouts.code_change);
+        let modules = atoms(replaced.iter().map(String::as_str));
+        let mut work = vec![Term::atom("install"), Term::string(to), options, modules];
+        work.extend(timeouts.abandon.map(millis));
+        let (install, expression) = (Term::Tuple(work), hot.after_load.as_ref());
+        if expression.is_none() && hot.restart_children.is_empty() {
+            self.run(operation, install, timeouts.install).await?;
             return Ok(Vec::new());
         }
-        let operation = format!("{operation}/children");
-        self.run_for_problems(&operation, "restart_children", vec![children], timeouts.install).await
+        // In one operation, the later steps also run if the daemon dies during the installation.
+        let children = inspection::binaries(&hot.restart_children);
+        let work = Term::Tuple(vec![Term::atom("follow_up"), install, children, after_load(expression)]);
+        let limit = timeouts.install + expression.map_or(Duration::ZERO, |one| one.timeout);
+        let answer = self.run(operation, work, limit).await?;
+        let message = |text: &Term| Some(self.link.redactor.mask(&as_text(text)?));
+        parse_list(&answer, message).ok_or_else(|| malformed("follow_up", &answer))
     }
 
     /// What the VM holds that bears on these changes.
@@ -272,19 +249,6 @@ impl VmClient {
         parse_list(&answer, as_text).ok_or_else(|| malformed("mistakes", &answer))
     }
 
-    async fn run_for_problems(
-        &self,
-        operation: &str,
-        name: &'static str,
-        arguments: Vec<Term>,
-        limit: Duration,
-    ) -> Result<Vec<String>, LinkError> {
-        let answer =
-            self.run(operation, Term::Tuple([vec![Term::atom(name)], arguments].concat()), limit).await?;
-        let message = |text: &Term| Some(self.link.redactor.mask(&as_text(text)?));
-        parse_list(&answer, message).ok_or_else(|| malformed(name, &answer))
-    }
-
     /// Purges old code of these modules and kills the processes that run it. Returns the modules that had any.
     pub(super) async fn purge_brutally<'a>(
         &self,
@@ -297,15 +261,11 @@ impl VmClient {
     /// The effects of an installation on processes; `None` if they were not measured.
     pub(super) async fn measured(&self, operation: &str) -> Result<Option<InstallRecord>, LinkError> {
         let request = Term::Tuple(vec![Term::atom("measured"), Term::Binary(operation.into())]);
-        match self.query(request).await {
-            Ok(answer) if matches!(answer.as_atom(), Some("unknown" | "unmeasured")) => Ok(None),
-            Ok(answer) => {
-                InstallRecord::parse(&answer).map(Some).ok_or_else(|| malformed("measured", &answer))
-            }
-            // Older links do not support this request.
-            Err(LinkError::Failed(..)) => Ok(None),
-            Err(error) => Err(error),
+        let answer = self.query(request).await?;
+        if matches!(answer.as_atom(), Some("unknown" | "unmeasured")) {
+            return Ok(None);
         }
+        InstallRecord::parse(&answer).map(Some).ok_or_else(|| malformed("measured", &answer))
     }
 
     /// Sets what `init:restart` boots.
@@ -318,8 +278,8 @@ impl VmClient {
     /// Sets `RELEASE_VSN` to the version that the release's own script would set.
     pub(super) async fn set_built_version(&self, version: &str) -> Result<(), LinkError> {
         match self.query(Term::Tuple(vec![Term::atom("built_as"), Term::string(version)])).await {
-            // Older links do not support this request.
-            Ok(_) | Err(LinkError::Failed(..)) => Ok(()),
+            // An outdated VM may not know this request, and its trial must still be committed.
+            Ok(_) | Err(LinkError::Failed(_, FailureKind::OlderLink)) => Ok(()),
             Err(error) => Err(error),
         }
     }
@@ -332,11 +292,7 @@ impl VmClient {
 
     /// The `[listen]` that the VM was started with.
     pub(super) async fn listening(&self) -> Result<Option<Listening>, LinkError> {
-        let environment = match self.process_environment().await {
-            // Older links may not support this request.
-            Err(LinkError::Failed(..)) => return Ok(None),
-            answer => answer?,
-        };
+        let environment = self.process_environment().await?;
         Ok(environment.get(OsStr::new(LISTEN_VARIABLE)).and_then(|text| Listening::parse(text.to_str()?)))
     }
 

@@ -10,8 +10,6 @@
 -define(WEB_SERVERS, ['Elixir.Bandit.DelegatingHandler', cowboy_clear, cowboy_tls]).
 
 -type selection() :: #{remounts := [module()],
-                       %% Those of `remounts` that must handle no further event. relupd 0.5.0 does not send this.
-                       urgent => [module()],
                        %% The values that no connection may keep. Without this key, only views are renewed.
                        outdated => [relupd_terms:shape()],
                        near => #{module() => [atom()]},

@@ -17,10 +17,8 @@
 -define(PART, 25).
 %% Collecting a heap of this size takes microseconds.
 -define(SMALL_HEAP_WORDS, 10000).
-%% The findings that relupd 0.3.0 can parse.
--define(OF_0_3, [process, loop, opaque, restarted, unconvertible, old_code, unknown_child, view, late, too_large, shape, function]).
 
-%% relupd 0.3.0 sends none of the optional keys.
+%% The optional keys are missing if the relup was derived under older rules.
 -type request() :: #{changed := [module()],
                      %% The modules whose processes are counted.
                      watched := [module()],
@@ -29,19 +27,17 @@
                      remounts := [module()],
                      children := [binary()],
                      platform := [atom()],
-                     names_holders => boolean(),
-                     boot => [{non_neg_integer(), relupd_boot:fact()}],
+                     boot := [{non_neg_integer(), relupd_boot:fact()}],
                      %% The modules with a changed fun that may be kept, and those with any changed fun.
-                     kept_funs => [module()],
-                     changed_funs => [module()],
-                     near => #{module() => [atom()]},
+                     kept_funs := [module()],
+                     changed_funs := [module()],
+                     near := #{module() => [atom()]},
+                     timed := [module()],
                      recursive => [mfa()],
-                     timed => [module()],
-                     %% relupd 0.4.0 does not send these either.
                      outdated => [relupd_terms:shape()],
                      uninterruptible => [module()],
                      holders => [relupd_holders:candidate()],
-                     names_listers => boolean()}.
+                     atom() => term()}.
 %% What was found, and how often.
 -type tally() :: #{tuple() => pos_integer()}.
 
@@ -63,31 +59,31 @@
                   %% The processes that the upgrade replaces anyway.
                   replaced :: #{pid() => view | channel | child},
                   holder_frames :: relupd_holders:frames(),
-                  names_holders :: boolean(),
                   until :: integer()}).
 
 -spec observe(request()) -> [{tuple(), pos_integer()}].
-observe(#{changed := Changed, watched := Watched, children := Names, shapes := Shapes, platform := Platform} = Request) ->
+observe(#{changed := Changed, watched := Watched, children := Names, shapes := Shapes, platform := Platform,
+          boot := Boot, kept_funs := KeptFuns} = Request) ->
     Children = relupd_children:find(Names),
     OldFuns = lists:filter(fun relupd_load:may_have_old_funs/1, Changed),
     Found = [{unknown_child, Name} || Name <- Names -- [Name || #{name := Name} <- Children]]
         ++ [{old_code, Module} || {Module, _Runners} <- relupd_processes:lingering(Changed)]
         ++ [{thorough} | [{old_funs, Module} || Module <- OldFuns]]
         ++ [{idle_child, Module} || Watched =/= [], Module <- relupd_children:idle(Names), lists:member(Module, Watched)]
-        ++ relupd_boot:evidence(maps:get(boot, Request, []))
-        ++ [Lister || is_map_key(names_listers, Request), Lister <- relupd_boot:listers(map_get(boot, Request))]
+        ++ relupd_boot:evidence(Boot)
+        ++ relupd_boot:listers(Boot)
         ++ relupd_tables:stored(Shapes, Platform),
-    Context = context(Request, Children, lists:usort(OldFuns ++ maps:get(kept_funs, Request, Changed))),
+    Context = context(Request, Children, lists:usort(OldFuns ++ KeptFuns)),
     Holders = [One || #{holders := Candidates} <- [Request], One <- relupd_holders:find(Candidates, Context#context.replaced)],
     Tally = sample([{Pid, first} || Pid <- erlang:processes(), Pid =/= self()], 1, Context, add(Holders ++ Found, #{})),
-    [One || {Finding, _Count} = One <- maps:to_list(add(in_tables(Context), Tally)),
-            is_map_key(boot, Request) orelse lists:member(element(1, Finding), ?OF_0_3)].
+    maps:to_list(add(in_tables(Context), Tally)).
 
-context(#{changed := Changed, watched := Watched, shapes := Shapes, loops := Loops, platform := Platform} = Request, Children, Funs) ->
+context(#{changed := Changed, watched := Watched, shapes := Shapes, loops := Loops, platform := Platform,
+          near := Near, changed_funs := ChangedFuns, timed := Timed} = Request, Children, Funs) ->
     Own = [{Module, Application} || {Application, _, _} <- application:loaded_applications(), not lists:member(Application, Platform),
                                     {ok, Modules} <- [application:get_key(Application, modules)], Module <- Modules],
     Restarted = [{Pid, child} || Child <- Children, Pid <- relupd_children:processes(Child)],
-    {Near, Set} = {maps:get(near, Request, #{}), fun(Keys) -> maps:from_keys(Keys, true) end},
+    Set = fun(Keys) -> maps:from_keys(Keys, true) end,
     #context{changed = Set(Changed),
              watched = Set(Watched),
              own = maps:from_list(Own),
@@ -95,14 +91,13 @@ context(#{changed := Changed, watched := Watched, shapes := Shapes, loops := Loo
              search = search_for(Shapes, Funs, Near),
              search_of_connections = search_for(Shapes -- maps:get(outdated, Request, []), Funs, Near),
              near = Near,
-             stack_funs = Set(maps:get(changed_funs, Request, []) ++ lists:filter(fun erlang:check_old_code/1, Changed)),
+             stack_funs = Set(ChangedFuns ++ lists:filter(fun erlang:check_old_code/1, Changed)),
              near_funs = Set([Name || Module <- Funs, Name <- maps:get(Module, Near, [])]),
              recursive = case Request of #{recursive := Functions} -> Set(Functions); #{} -> all end,
              uninterruptible = maps:get(uninterruptible, Request, all),
-             timed = Set(maps:get(timed, Request, [])),
+             timed = Set(Timed),
              replaced = maps:from_list(relupd_connections:find(Request) ++ Restarted),
              holder_frames = relupd_holders:frames(maps:get(holders, Request, [])),
-             names_holders = maps:get(names_holders, Request, false),
              until = relupd_sys:now_ms() + ?TOTAL_MS}.
 
 search_for([], [], _Near) -> none;
@@ -290,7 +285,7 @@ in_states(Processes, #context{timed = Timed, until = Until} = Context) ->
 holder(#{kind := server, module := Module, started_in := init}, _Context) -> {state, Module};
 holder(Process, Context) -> other_holder(Process, Context).
 
-other_holder(#{module := Module}, #context{names_holders = true, own = Own}) when is_map_key(Module, Own) -> {process, Module};
+other_holder(#{module := Module}, #context{own = Own}) when is_map_key(Module, Own) -> {process, Module};
 other_holder(_Process, _Context) -> process.
 
 %% The request is copied into each process, so it captures as little as it can.
@@ -308,14 +303,14 @@ search(Tag, #{module := Module} = Process, Query, #context{near = Near} = Contex
 
 in_tables(#context{search = none}) ->
     [];
-in_tables(#context{search = Search, replaced = Replaced, loops = Loops, names_holders = NamesKeys, until = Until} = Context) ->
+in_tables(#context{search = Search, replaced = Replaced, loops = Loops, until = Until} = Context) ->
     Owners = fun(Pid) ->
         case is_map_key(Pid, Replaced) orelse relupd_sys:describe(Pid, Loops) of
             #{kind := Kind} = Owner -> {names(Owner), Kind};
             _ReplacedOrGone -> ignored
         end
     end,
-    [One || {Holder, Names, Findings} <- relupd_tables:search(Search, Owners, NamesKeys, Until),
+    [One || {Holder, Names, Findings} <- relupd_tables:search(Search, Owners, Until),
             One <- held(Holder, Names, Findings, Context)].
 
 held(Holder, Names, Findings, Context) ->

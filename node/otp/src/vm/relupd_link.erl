@@ -11,12 +11,11 @@
 %%
 %% Frames have a length of four bytes in front and hold one external term:
 %%   VM -> daemon   {hello, ?PROTOCOL, Facts}
-%%   daemon -> VM   {request | tagged_request, Number, Request}
-%%   VM -> daemon   {reply, Number, {ok, Answer} | {error, Text} | {error, Text, Tag}}
-%% Only a tagged_request gets the tag, because an older daemon ignores a reply that has one.
+%%   daemon -> VM   {tagged_request, Number, Request}
+%%   VM -> daemon   {reply, Number, {ok, Answer} | {error, Text, Tag}}
 %% Reasons cross as printed text of bounded depth: a crash reason may hold the whole state of a process.
 %% Requests are carried out side by side: one that waits for the release handler holds up nobody.
-%% Old requests stay as they are: a VM may be asked by an older relupd than the one that launched it.
+%% The requests of the previous release stay as they are: after a downgrade, its daemon asks this VM.
 -module(relupd_link).
 -export([start/1]).
 -export([keeper/2, dialler/3]).
@@ -24,10 +23,7 @@
 -import(relupd_processes, [printed/1]).
 
 -define(PROTOCOL, 1).
-%% What this link can do beyond the first one, which says nothing of itself: 2 looks at processes without harm, and
-%% installs with the modules that it is to hold; 3 installs with a limit for suspensions; 4 installs derived relups,
-%% and restarts children; 5 tags errors and suspended processes; 6 evaluates an expression after a load; 7 loads at a safe
-%% point, and renews channels and sockets; 8 renews connections in batches, and looks for more kinds of holders.
+%% Rises when the link learns something that a daemon has to know of. A daemon restarts a VM below 8 for every upgrade.
 -define(REVISION, 8).
 -define(FIRST_PAUSE_MS, 50).
 -define(LONGEST_PAUSE_MS, 1000).
@@ -172,13 +168,10 @@ dial(Path, Nonce, Pause) ->
 serve(Socket, Nonce) ->
     receive
         {tcp, Socket, Frame} ->
-            {Form, Number, Request} = binary_to_term(Frame),
-            request(Request, {self(), {Form, Number}}, Nonce),
+            {_Form, Number, Request} = binary_to_term(Frame),
+            request(Request, {self(), Number}, Nonce),
             serve(Socket, Nonce);
-        {reply, {request, Number}, {error, Text, _Tag}} ->
-            ok = send(Socket, {reply, Number, {error, Text}}),
-            serve(Socket, Nonce);
-        {reply, {_Form, Number}, Result} ->
+        {reply, Number, Result} ->
             ok = send(Socket, {reply, Number, Result}),
             serve(Socket, Nonce);
         {tcp_closed, Socket} ->
@@ -240,8 +233,6 @@ is_stuck({Class, Reason}) when Class =:= error; Class =:= exit; Class =:= 'EXIT'
 is_stuck(_Reason) -> false.
 
 %% Work is what must not happen twice; it is run under an operation's id.
-work(Operation, {install, Version, Options}) ->
-    work(Operation, {install, Version, Options, []});
 work(Operation, {install, Version, Options, Modules}) ->
     work(Operation, {install, Version, Options, Modules, infinity});
 work(Operation, {install_derived, Job}) ->
@@ -251,8 +242,6 @@ work(Operation, {install_derived, Job}) ->
         {ok, Reading} -> ?MODULE ! {measured, Operation, Reading#{lost => Ran -- running()}}, ok;
         {Kind, Reason} -> {Kind, unicode:characters_to_binary(Reason)}
     end;
-work(_Operation, {restart_children, Names}) ->
-    relupd_children:restart(Names);
 work(Operation, {follow_up, Install, Children, Expression}) ->
     work(Operation, Install),
     relupd_upgrade:follow_up(Children, Expression);
@@ -329,11 +318,6 @@ query({loaded, Modules}) ->
 query({beams, Directory}) ->
     {ok, Names} = file:list_dir(Directory),
     [beam(filename:join(Directory, Name)) || Name <- lists:sort(Names), filename:extension(Name) =:= ".beam"];
-query({environment, Application}) ->
-    [{Key, erlang:phash2(Value)} || {Key, Value} <- lists:sort(application:get_all_env(Application))];
-query({purge_softly, Modules}) ->
-    %% Asked by an older relupd. Nothing is purged before the next load: who goes on by funs is in no code at times.
-    [Module || {Module, _Runners} <- relupd_processes:lingering(Modules)];
 query({purge_brutally, Modules}) ->
     [Module || Module <- Modules, code:purge(Module)];
 query({make_permanent, Boot, Config}) ->
@@ -389,26 +373,16 @@ query(process_environment) ->
         {error, _} -> []
     end,
     [as_bytes(Variable, Started) || Variable <- os:getenv()];
-query({in_old_code, Modules}) ->
-    Lingering = relupd_processes:lingering(Modules),
-    lists:sublist([{printed(relupd_processes:name(Runner)), printed(Module)}
-                   || {Module, Runners} <- Lingering, Runner <- Runners], ?LISTED);
 query({lingering, Modules}) ->
     Lingering = relupd_processes:lingering(Modules),
     Pairs = [{Runner, Module} || {Module, Runners} <- Lingering, Runner <- Runners],
     Named = [{printed(relupd_processes:name(Runner)), printed(Module)}
              || {Runner, Module} <- lists:sublist(Pairs, ?LISTED)],
     {length(Pairs), Named, [Module || {Module, _Runners} <- Lingering]};
-query({environment_faults, Config, Other}) ->
-    [Fault || Fault = {_Application, _Key, Kind} <- environment_faults(Config, Other), Kind =/= left];
 query({foreign_parameters, Config, Other}) ->
     environment_faults(Config, Other);
 query({unsuspendable, Modules, Patience}) ->
-    relupd_processes:unanswering(Modules, Patience);
-query({unanswering, Modules, Patience}) ->
-    %% An older daemon expects text for every reason.
-    {Asked, Faults} = relupd_processes:unanswering(Modules, Patience),
-    {Asked, [{Who, case Why of suspended -> <<"is suspended">>; _ -> Why end} || {Who, Why} <- Faults]}.
+    relupd_processes:unanswering(Modules, Patience).
 
 %% A variable as the process has it. Without a UTF-8 locale each byte is a character here, and so is each byte of a value that
 %% is no UTF-8: what the VM was started with tells which it is.

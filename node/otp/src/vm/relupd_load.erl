@@ -19,12 +19,14 @@
                  shapes := [relupd_terms:shape()],
                  loops := [mfa()],
                  remounts := [module()],
+                 %% Those of `remounts` that must handle no further event.
+                 urgent := [module()],
                  has_new_assets := boolean(),
                  is_downgrade := boolean(),
                  timeout := pos_integer(),
-                 %% relupd 0.3.0 sends neither of these. The first lists the modules whose funs nothing can keep.
-                 without_funs => [module()],
-                 boot => [{relupd_boot:fact(), [mfa()]}],
+                 %% The modules whose funs nothing can keep.
+                 without_funs := [module()],
+                 boot := [{relupd_boot:fact(), [mfa()]}] | unknown,
                  %% Without this, the code is loaded at once.
                  work => relupd_work:work(),
                  atom() => term()}.
@@ -55,8 +57,8 @@ prepare(Files) ->
         {error, [{Module, Why} | _]} -> throw({restart, ["cannot load ", name(Module), ": ", atom_to_list(Why)]})
     end.
 
-urgent_connections(#{remounts := Modules} = Job) ->
-    connections(Job#{remounts := maps:get(urgent, Job, Modules)}).
+urgent_connections(#{urgent := Modules} = Job) ->
+    connections(Job#{remounts := Modules}).
 
 connections(Job) ->
     [Pid || {Pid, _Kind} <- relupd_connections:find(Job)].
@@ -154,9 +156,10 @@ version(File) ->
     end.
 
 %% What has to follow the load at once. Returns the measurements, with what went wrong.
-follow_up(Suspended, Connections, Measured, #{kept := Kept, has_new_assets := HasNewAssets} = Job) ->
-    _ = [persistent_term:put({?MODULE, without_old_funs, Module}, loaded_version(Module)) || Module <- maps:get(without_funs, Job, [])],
-    relupd_boot:replaced(maps:get(boot, Job, unknown)),
+follow_up(Suspended, Connections, Measured, #{kept := Kept, has_new_assets := HasNewAssets,
+                                              without_funs := WithoutFuns, boot := Boot} = Job) ->
+    _ = [persistent_term:put({?MODULE, without_old_funs, Module}, loaded_version(Module)) || Module <- WithoutFuns],
+    relupd_boot:replaced(Boot),
     Errors = [Error || HasNewAssets, Name <- erlang:registered(), is_endpoint(Name), Error <- reload_assets(Name)],
     Late = ["loading took so long that the app had to be resumed, so a request may have run both versions" || is_map_key(is_late, Measured)],
     Slipped = [["work began during the load, and may have run both versions: ", Work] || #{slipped := Work} <- [Measured]],

@@ -2,7 +2,7 @@
 %%
 %% Rows are copied in small slices, and a table that would exceed the budget is not read at all.
 -module(relupd_tables).
--export([search/4, stored/2]).
+-export([search/3, stored/2]).
 
 -define(SLICE_WORDS, 32768).
 -define(SLICE_ROWS, 500).
@@ -24,9 +24,9 @@
 
 %% Owners has the names of each table's owner, and its kind. If that is `other`, its private tables are left out: like
 %% its state, they are part of a process that cannot be inspected.
--spec search(relupd_terms:search(), Owners :: fun((pid()) -> {[atom()], relupd_sys:kind()} | ignored), NamesKeys :: boolean(),
+-spec search(relupd_terms:search(), Owners :: fun((pid()) -> {[atom()], relupd_sys:kind()} | ignored),
              Until :: integer()) -> [result()].
-search(Search, Owners, NamesKeys, Until) ->
+search(Search, Owners, Until) ->
     %% The tables of the code server and the application controller list every module and directory.
     Tables = [{Words, Rows, Kind, Table, Name, Names, Query}
               || {Access, Table, Name, Owner, Words, Rows} <- tables(), Rows > 0, not is_own(Name),
@@ -37,7 +37,7 @@ search(Search, Owners, NamesKeys, Until) ->
                  Query <- [relupd_terms:query([{rows, Name} | Names], Search)], Query =/= none],
     %% The small ones come first, so that only large ones are left out.
     {Results, _Left} = lists:mapfoldl(fun(Table, Left) -> in_table(Table, Left, Until) end, ?BUDGET_WORDS, lists:keysort(1, Tables)),
-    Results ++ in_environment(Search) ++ in_persistent_terms(Search, NamesKeys, Until).
+    Results ++ in_environment(Search) ++ in_persistent_terms(Search, Until).
 
 tables() ->
     [{case Protection of private -> private; _ -> ets end, Table, Name, Owner, Words, Rows}
@@ -106,12 +106,12 @@ in_environment(Search) ->
 environment(Part) ->
     ets:select(ac_tab, [{{{env, '_', '$1'}, '$2'}, [], [Part]}]).
 
-in_persistent_terms(Search, NamesKeys, Until) ->
+in_persistent_terms(Search, Until) ->
     Found = [{masked(Key), Names, Findings}
              || {Key, _} = Term <- persistent_terms(), Names <- [atoms(Key)],
                 Query <- [relupd_terms:query(Names, Search)], Query =/= none,
                 [_ | _] = Findings <- [case relupd_sys:now_ms() < Until of true -> relupd_terms:find(Term, shared, Query); false -> [too_large] end]],
-    Named = lists:sublist(lists:usort([Key || NamesKeys, {Key, _, _} <- Found]), ?MAX_NAMED_KEYS),
+    Named = lists:sublist(lists:usort([Key || {Key, _, _} <- Found]), ?MAX_NAMED_KEYS),
     [{case lists:member(Key, Named) of true -> {persistent_term, Key}; false -> persistent_term end, Names, Findings}
      || {Key, Names, Findings} <- Found].
 

@@ -18,7 +18,7 @@ pub struct UpgradeVerdict {
     pub kept: BTreeSet<String>,
     /// Whether the load waits until no request or job is in the middle of the changed code.
     pub needs_safe_point: bool,
-    /// `None` for a relup from appups, and for one that was derived before format 14.
+    /// What outlives a hot upgrade. `None` for a relup from appups, and for one that was derived under older rules.
     pub holders: Option<Holders>,
     /// What a hot upgrade does, such as `4 modules`.
     pub summary: Vec<String>,

@@ -5,7 +5,7 @@ use super::words::count;
 use crate::function::source_name;
 use serde::{Deserialize, Serialize};
 
-/// Stored with derived relups and sent between daemons. relupd 0.3.0 knows only the first two fields.
+/// One reason for a restart. It is stored with derived relups, the oldest of which lack `cause`, and sent between daemons.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reason {
     /// Listing this module in `safe_modules` overrides the reason.
@@ -168,11 +168,11 @@ pub enum RestartCause {
     /// No conflict was found, but the spec lets no holder keep its state. `path` leads from a change to `module`.
     #[error("{holder} may keep what the old code made")]
     Stateful { holder: String, module: String, is_process: bool, path: Vec<String> },
-    #[error("the relup was derived before format 14, so the state that it keeps is unknown")]
+    #[error("the relup was derived under older rules, so the state that it keeps is unknown")]
     UnknownHolders,
     #[error("an earlier hot upgrade left old code of {} in the VM", source_name(.module))]
     Leftover { module: String },
-    #[error("the VM was started by an older relupd")]
+    #[error("the VM was started by a relupd older than 0.6.0")]
     OlderVm,
     #[error("the app is not running or not responding")]
     NotRunning,

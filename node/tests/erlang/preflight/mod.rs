@@ -143,7 +143,7 @@ async fn processes_that_do_not_answer_or_linger_in_old_code_are_listed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_that_could_not_be_booted_as_it_is_configured_is_refused() {
-    // Releases of format 1 do not use their start script, which would complete the configuration.
+    // Releases in the shared layout do not use their start script, which would complete the configuration.
     let host = Host::running_shared("0.1.0").await;
     host.place("0.2.0").await;
     let up = transition("0.1.0", "0.2.0", Method::Restart);

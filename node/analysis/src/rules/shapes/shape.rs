@@ -20,7 +20,7 @@ pub enum Shape {
     /// Plain maps that have all of these keys, but not the one that is required now.
     Map { has: BTreeSet<String>, lacks: String },
 
-    // relupd 0.3.0 cannot parse the others, so they are stored apart from those above.
+    // The others are stored apart from those above, in `Changes::outdated`.
     /// This atom. As a key of a map it only counts if `counts_as_key`.
     Atom { name: String, counts_as_key: bool },
     /// Maps, or structs of the module `of`, whose value under this key is neither an atom nor of this kind.
