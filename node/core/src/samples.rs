@@ -32,7 +32,7 @@ pub fn node(number: u64) -> NodeId {
     NodeId::from_parts(number, 0)
 }
 
-/// Text, as format 1 stores it.
+/// Text, as 0.1.0 stored it.
 pub fn told<F>(text: &str) -> FactOrText<F> {
     FactOrText::Text(text.to_owned())
 }
@@ -53,7 +53,7 @@ pub fn release(text: &str) -> ReleaseId {
     ReleaseId { name: "shop".parse().unwrap(), version: version(text), manifest: Digest::of(text.as_bytes()) }
 }
 
-/// The release with settings that predate format 11.
+/// The release with settings that have no number.
 pub fn revision(text: &str) -> RevisionId {
     release(text).with(SettingsId::UNNUMBERED)
 }

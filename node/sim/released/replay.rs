@@ -1,7 +1,7 @@
 //! Runs inside the released relupd's own sources: applies what the simulator wrote down, by the released rules, and says
 //! where the state becomes another one.
 
-use relupd_core::format::Format;
+use relupd_core::format::{Format};
 use relupd_core::ids::Digest;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Entry;

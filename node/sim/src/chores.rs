@@ -4,7 +4,6 @@
 use crate::genesis::{self, VERSIONS};
 use crate::random::Random;
 use jiff::Timestamp;
-use relupd_core::format::Change;
 use relupd_core::ids::{AppName, Digest, NodeId};
 use relupd_core::spec::DistributionMode;
 use relupd_core::state::ClusterState;
@@ -143,8 +142,7 @@ impl Chore {
             Self::TestWebhook => Command::TestWebhook { name: WEBHOOK.to_owned() },
             Self::RemoveWebhook => Command::SetWebhook { name: WEBHOOK.to_owned(), settings: None },
             Self::AddOperator => {
-                let (added_at, key) =
-                    (Timestamp::UNIX_EPOCH, state.format.has(Change::Rotation).then_some(key));
+                let (added_at, key) = (Timestamp::UNIX_EPOCH, Some(key));
                 let operator = OperatorRecord {
                     name,
                     role: Role::Admin,
@@ -166,13 +164,11 @@ impl Chore {
             Self::ConfirmOperator => keys(KeyCommand::ConfirmOperator { name }),
             Self::ReplaceOperatorKey => state.fenced(Command::ReplaceOperatorKey { name, certificate, key }),
             Self::RevokeOperator => Command::RevokeOperator { name },
-            Self::RenameNode
-                if state.format.has(Change::HostAddresses) && state.next.event.is_multiple_of(3) =>
-            {
+            Self::RenameNode if state.next.event.is_multiple_of(3) => {
                 let addresses = HostAddresses { ssh: "root@203.0.113.7".to_owned(), public: Vec::new() };
                 Command::SetHostAddresses { node: host, addresses }
             }
-            Self::RenameNode if state.format.has(Change::Labels) && state.next.event.is_multiple_of(2) => {
+            Self::RenameNode if state.next.event.is_multiple_of(2) => {
                 let has_it = state.nodes.get(&host)?.labels.contains_key(LABEL);
                 let changes = [(LABEL.to_owned(), (!has_it).then(|| "r1".to_owned()))].into();
                 Command::SetNodeLabels { node: host, changes }

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use raft::eraftpb::{ConfState, HardState, Snapshot};
 use relupd_core::checks::CheckPolicy;
 use relupd_core::driver::{Condition, Observation, Running};
-use relupd_core::format::{Change, Format};
+use relupd_core::format::Format;
 use relupd_core::ids::{
     AppName, ClusterId, CommandId, Digest, NodeId, RaftId, ReleaseName, ReleaseVersion, SettingsId, TokenId,
 };
@@ -57,28 +57,10 @@ impl Shape {
         if random.chance(500) {
             apps.push(spec("cart", &mut random));
         }
-        let later = pick(
-            &mut Random::new(seed, "format"),
-            &[Format::OF_0_2, Format::OF_0_3, Format::OF_0_4, Format::OF_0_5, Format::OF_0_6, Format::NEWEST],
-        );
-        let mut format = if random.chance(500) { Format::FIRST } else { later };
-        if is_clustered {
-            format = Format::NEWEST;
-        }
-        if format.has(Change::Secrets) {
-            apps.iter_mut().for_each(|app| *app = with_tasks(app.clone(), &mut Random::new(seed, "tasks")));
-        }
-        if format.has(Change::Slots) {
-            let mut random = Random::new(seed, "lives");
-            apps.iter_mut().for_each(|app| *app = with_overlap(app.clone(), &mut random));
-        }
-        if format.has(Change::Proxy) && Random::new(seed, "proxy").chance(500) {
-            apps = apps.into_iter().map(behind_proxy).collect();
-        }
-        if format.has(Change::CanaryBake) && Random::new(seed, "canary bake").chance(500) {
-            for app in &mut apps {
-                app.upgrade.canary_bake = Some(app.upgrade.bake + Duration::from_secs(10));
-            }
+        let format = draw_format(seed, is_clustered);
+        // Formats that are not live start with what all of them can store.
+        if format >= Format::OLDEST_LIVE {
+            apps = with_newer_keys(seed, apps);
         }
         if is_clustered {
             let mut random = Random::new(seed, "clustered apps");
@@ -95,6 +77,30 @@ impl Shape {
             shares_states: false,
         }
     }
+}
+
+/// Picks the format that a cluster starts in. Four in five get the newest. The others get the previous release's, or an
+/// older one, in which they wait for the automatic raise.
+fn draw_format(seed: u64, is_clustered: bool) -> Format {
+    let mut random = Random::new(seed, "format");
+    match random.below(10) {
+        0..8 => Format::NEWEST,
+        9 if !is_clustered => pick(&mut random, &Format::RETIRED),
+        _ => Format::OLDEST_LIVE,
+    }
+}
+
+/// Gives the apps tasks, slots, the proxy and a canary bake, each at random.
+fn with_newer_keys(seed: u64, apps: Vec<AppSpec>) -> Vec<AppSpec> {
+    let is_proxied = Random::new(seed, "proxy").chance(500);
+    let has_canary_bake = Random::new(seed, "canary bake").chance(500);
+    let mut slots = Random::new(seed, "lives");
+    let vary = |app| {
+        let mut app = with_overlap(with_tasks(app, &mut Random::new(seed, "tasks")), &mut slots);
+        app.upgrade.canary_bake = has_canary_bake.then(|| app.upgrade.bake + Duration::from_secs(10));
+        if is_proxied { behind_proxy(app) } else { app }
+    };
+    apps.into_iter().map(vary).collect()
 }
 
 /// Settings that all daemons of a simulation share.
@@ -419,7 +425,7 @@ pub fn record(app: &AppSpec, of: &ReleaseVersion) -> ReleaseRecord {
 /// Settles the app as if a first rollout had ended long ago.
 fn settle(state: &mut ClusterState, spec: &AppSpec, hosts: usize) {
     let first = release_of(spec, &version(VERSIONS[0])).with(SettingsId::UNNUMBERED);
-    let knows_revisions = state.format.has(Change::Revisions);
+    let knows_revisions = state.format > Format::RETIRED[0];
     let Some(app) = state.apps.get_mut(&spec.name) else { return };
     app.current = Some(first.clone());
     if knows_revisions {

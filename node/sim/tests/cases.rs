@@ -42,7 +42,7 @@ fn three_voters_and_two_learners() -> Shape {
         odds: ReleaseOdds { flawed: 450, on_one_host: 500 },
         harmful: 0,
         options: genesis::options(),
-        format: Format::FIRST,
+        format: Format::OLDEST_LIVE,
         shares_states: false,
     }
 }

@@ -3,7 +3,6 @@
 
 use super::executor::{ActionExecutor, remove_staged};
 use relupd_core::Message;
-use relupd_core::format::Change;
 use relupd_core::state::ClusterState;
 use relupd_core::state::release::{ReleaseId, RevisionId};
 use relupd_core::state::rollout::{Phase, Rollout};
@@ -19,10 +18,6 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 impl ActionExecutor {
     /// Shares as much as it can, and returns what failed.
     pub(super) async fn share_assets(&self, state: &ClusterState, rollout: &Rollout) -> Vec<Message> {
-        // 0.3.0 would report the added files as unknown when it deletes the release.
-        if !state.format.has(Change::SharedAssets) {
-            return Vec::new();
-        }
         let placed = match self.driver.files.placed_releases().await {
             Ok(placed) => placed,
             Err(error) => return vec![Message::of(&error)],

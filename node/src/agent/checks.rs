@@ -52,11 +52,7 @@ impl ActionExecutor {
         }
         let purpose = rollout.map_or(Purpose::Roll, |rollout| rollout.plan.purpose.clone());
         let named = |Check { name, result }| Check { name, result: for_app(result, &self.app) };
-        Ok(checks
-            .into_iter()
-            .map(named)
-            .map(|check| check.with_effective_severity(&purpose, state.format))
-            .collect())
+        Ok(checks.into_iter().map(named).map(|check| check.with_effective_severity(&purpose)).collect())
     }
 
     /// Evaluates the runtime configuration again, if it failed before the rollout's tasks ran.

@@ -7,7 +7,6 @@ use relupd_core::agent::action::{Action, Attempt, Effect};
 use relupd_core::agent::ledger::Trial;
 use relupd_core::agent::outcome::{Ended, PlaceError};
 use relupd_core::driver::{Drained, DriverError, Revision, RollbackStrategy, Transition};
-use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
 use relupd_core::state::command::{Command, Report};
 use relupd_core::state::incident::{BeforeStopFailure, ForcedStop};
@@ -75,11 +74,11 @@ impl ActionExecutor {
         ended
     }
 
-    /// On a full disk, any release may crash or fail its health checks without saying why.
+    /// Blames a failure on the host if its disk is full. Then any release may crash or fail its health checks without saying
+    /// why.
     fn blaming_full_disk(&self, report: &Report) -> Report {
         if let Report::Failed { failure } = report
             && failure.may_be_caused_by_release()
-            && self.context.state().borrow().format.has(Change::Blame)
             && let Some(path) = self.context.full_disk(&self.app)
         {
             let words = format!("the disk of {} is full; {}", path.display(), words::failure(failure));
@@ -98,9 +97,7 @@ impl ActionExecutor {
         );
         for what in self.context.take_forced_stops(&self.app) {
             tracing::warn!(app = %self.app, what, "the app was forced to stop");
-            if self.context.state().borrow().format.has(Change::Incidents) {
-                incidents.push(ForcedStop(&what).incident());
-            }
+            incidents.push(ForcedStop(&what).incident());
         }
         for incident in incidents {
             // Without a quorum, it appears only in the daemon's log.
@@ -288,12 +285,7 @@ impl ActionExecutor {
     }
 
     pub(super) async fn stage(&self, release: &ReleaseId) -> Result<StagedRelease, PlaceError> {
-        let is_consistent = self.context.state().borrow().format.has(Change::WholeReleases);
-        let parent = if is_consistent {
-            self.driver.files.staging_directory().await.map_err(PlaceError::Driver)?
-        } else {
-            None
-        };
+        let parent = self.driver.files.staging_directory().await.map_err(PlaceError::Driver)?;
         self.context.fetch(release, parent).await.map_err(PlaceError::Fetch)
     }
 

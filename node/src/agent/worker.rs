@@ -113,7 +113,7 @@ impl Worker {
             },
             context: Arc::clone(context),
             app: app.clone(),
-            work: Work::new(core, seen.format),
+            work: Work::new(core),
             file,
             write_failed: Arc::default(),
             state,

@@ -7,7 +7,6 @@ use super::error::{Denied, from_control, internal, unavailable};
 use super::limits::{LimitedKey, Scoped};
 use super::streaming;
 use super::view::Observed;
-use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
 use relupd_core::message;
 use relupd_core::state::actor::Actor;
@@ -20,7 +19,7 @@ use relupd_sys::clock::{monotonic, wall};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
@@ -31,15 +30,13 @@ pub(crate) struct ApiContext {
     control: Arc<dyn ControlPlane>,
     own_uid: u32,
     stop: CancellationToken,
-    /// Held from a quorum check until its command is applied.
-    quorum_check: Arc<Mutex<()>>,
     /// The caller, if their key is limited to some apps. Every state that this context returns then lacks the others.
     limited: Option<Arc<OperatorRecord>>,
 }
 
 impl ApiContext {
     pub(crate) fn new(control: Arc<dyn ControlPlane>, own_uid: u32, stop: CancellationToken) -> Self {
-        Self { control, own_uid, stop, quorum_check: Arc::default(), limited: None }
+        Self { control, own_uid, stop, limited: None }
     }
 
     /// The context for one request.
@@ -221,12 +218,9 @@ impl ApiContext {
         actor: Actor,
         checked: impl Fn(&ClusterState, Option<BTreeSet<NodeId>>) -> Result<Command, Status>,
     ) -> Result<(), Status> {
-        // Before format 12 the state machine does not reject a stale check, so at least this daemon's callers take turns.
-        let _turn = self.quorum_check.lock().await;
         loop {
             let state = self.fresh_state().await?;
-            let command =
-                checked(&state, state.format.has(Change::QuorumGuard).then(|| state.unavailable()))?;
+            let command = checked(&state, Some(state.unavailable()))?;
             match self.submit(actor.clone(), command).await? {
                 Ok(Ok(_)) => return Ok(()),
                 Ok(Err(Rejection::StaleQuorumCheck)) => {}
@@ -234,14 +228,6 @@ impl ApiContext {
                 Err(error) => return Err(self.status(error)),
             }
         }
-    }
-
-    /// Fails unless the cluster's format has the change.
-    pub(crate) fn require(&self, state: &ClusterState, change: Change) -> Result<(), Status> {
-        if state.format.has(change) {
-            return Ok(());
-        }
-        Err(self.status(Rejection::FormatNotRaised { needs: change.since(), format: state.format }))
     }
 
     /// Converts an error to the status that the caller receives.

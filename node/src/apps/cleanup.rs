@@ -7,7 +7,6 @@ use crate::config::Settings;
 use crate::releases::NodeReleases;
 use crate::store::StoreError;
 use relupd_core::driver::DriverError;
-use relupd_core::format::Change;
 use relupd_core::ids::{AppName, Digest, ReleaseVersion};
 use relupd_core::spec::root_on;
 use relupd_core::state::ClusterState;
@@ -91,9 +90,6 @@ impl ReleaseCleaner {
 
     /// Returns whether another round is needed.
     async fn round(&self, sizes: &mut ReleaseSizes) -> bool {
-        if !self.cluster.state().format.has(Change::Removals) {
-            return false;
-        }
         // In a stale state, a release may appear removed although it has been pushed again.
         if self.cluster.read_barrier().await.is_err() {
             return true;

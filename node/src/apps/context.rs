@@ -29,7 +29,6 @@ use crate::telemetry::Metrics;
 use async_trait::async_trait;
 use relupd_analysis::Changes;
 use relupd_core::driver::{Check, DriverError};
-use relupd_core::format::Change;
 use relupd_core::gates::Activity;
 use relupd_core::ids::{AppName, NodeId, SettingsId};
 use relupd_core::spec::{AppSpec, DriverKind, ResolvedSpec, ServiceKind, Task};
@@ -108,10 +107,6 @@ impl HostContext {
 
     fn try_open(&self, spec: &AppSpec) -> Result<OpenedApp, AnyError> {
         let app = self.node.resolve_to_open(spec)?;
-        // Older formats have no `may_leave_children`, and always allow it.
-        let may_leave_children =
-            app.may_leave_children || !self.cluster.state().format.has(Change::WholeUpgrades);
-        let app = ResolvedSpec { may_leave_children, ..app };
         self.node.prepare_redactor(spec);
         uninstall_removed(&self.cluster.state(), self.cluster.me(), &app, &self.settings)?;
         let (checked, proxy) = (Arc::new(RunningHealth::default()), self.monitoring.proxy.clone());
@@ -130,7 +125,6 @@ impl HostContext {
             node: self.node.clone(),
             runner,
             spec: spec.clone(),
-            has_numbers: self.cluster.state().format.has(Change::Revisions),
             liveness: backend.liveness(),
             vm: erlang.as_ref().map(|erlang| Arc::new(erlang.app_vm.clone())),
             metrics: self.metrics.clone(),

@@ -2,7 +2,6 @@
 
 use super::problems::{AppProblems, HostProblems};
 use crate::cluster::Cluster;
-use relupd_core::format::Change;
 use relupd_core::ids::AppName;
 use relupd_core::spec::AppSpec;
 use relupd_core::state::actor::Actor;
@@ -50,11 +49,8 @@ impl IncidentReporter {
         }
     }
 
-    /// Each event is a raft log entry, so events for an app that keeps failing are reported with backoff.
+    /// Reports the app's incidents until dropped. Each is a raft log entry, so an app that keeps failing gets a backoff.
     pub(super) async fn run(self) {
-        if !self.cluster.state().format.has(Change::Incidents) {
-            return;
-        }
         let (mut seen, mut pause) = (self.now(), SETTLE_TIME);
         loop {
             // The first pass finds dumps that were written while the daemon was down.

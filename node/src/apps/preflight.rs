@@ -10,7 +10,6 @@ use relupd_core::checks::CheckId;
 use relupd_core::driver::{
     Check, CheckResult, CheckStatus, DriverError, Method, PlannedCheck, Revision, Running, Transition,
 };
-use relupd_core::format::Change;
 use relupd_core::ids::{PlanId, SettingsId};
 use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
@@ -112,7 +111,7 @@ impl Responder for LocalResponder {
         let is_known = state
             .release(&question.to.name, &question.to.version)
             .is_ok_and(|record| record.id == question.to);
-        if is_known && state.format.has(Change::WholeReleases) && is_worth_placing(&found) {
+        if is_known && is_worth_placing(&found) {
             match self.placement.place(&question.app, &question.to, PLACEMENT_TIMEOUT).await {
                 Ok(()) => found = check().await?,
                 Err(status) => report_missing(&mut found, &status),
@@ -129,13 +128,10 @@ impl Responder for LocalResponder {
             found.extend(driver.checks.overlap_checks().await.map_err(cannot_check)?);
         }
         if question.settings.is_some() && found.iter().any(is_placed) {
-            let settings = if state.format.has(Change::Revisions) {
-                self.node
-                    .start_settings_in(&state, &app.spec_with(to), to)
-                    .ok_or_debug("cannot determine the planned settings")
-            } else {
-                None
-            };
+            let settings = self
+                .node
+                .start_settings_in(&state, &app.spec_with(to), to)
+                .ok_or_debug("cannot determine the planned settings");
             let brings_tls = question.proposed_in.is_some() && app.spec.distribution.mode.has_tls();
             let own = state.app_peers(app).find(|(node, ..)| *node == self.node.cluster.me());
             let node_name = if brings_tls { own.map(|(_, _, identity)| identity.name.clone()) } else { None };
@@ -144,9 +140,7 @@ impl Responder for LocalResponder {
                 driver.start_checks(&next).await.map_err(cannot_check)?.into_iter().map(PlannedCheck::from),
             );
         }
-        // An older node that plans does not know which of these checks the format relaxes.
-        let in_format = |check: Check| check.with_effective_severity(&Purpose::Roll, state.format);
-        Ok(found.into_iter().map(|found| with_policy(&app.spec, found).map(in_format)).collect())
+        Ok(found.into_iter().map(|found| with_policy(&app.spec, found)).collect())
     }
 }
 

@@ -6,7 +6,6 @@ use crate::health::{Listener, Monitor, RunningHealth};
 use crate::telemetry::Metrics;
 use jiff::Timestamp;
 use relupd_core::driver::{DriverError, Liveness, Observation, Running};
-use relupd_core::format::Change;
 use relupd_core::ids::SettingsId;
 use relupd_core::slots::{Role, Slot};
 use relupd_core::spec::{AppSpec, HealthPolicy, ResolveError, ResolvedSpec, resolve_for, secret_variables};
@@ -89,9 +88,7 @@ impl NodeSettings {
         let app = self.resolve(spec).map_err(|error| failed(Message::of(&error)))?;
         let ResolvedSpec { mut environment, network, arguments, user, .. } = app;
         let unset = spec.used_secrets().into_iter().find(|(_, version)| version.is_none());
-        if state.format.has(Change::Secrets)
-            && let Some((name, _)) = unset
-        {
+        if let Some((name, _)) = unset {
             let (app, names) = (spec.name.clone(), vec![name.to_owned()]);
             return Err(failed(Message::of(&Rejection::SecretsNotSet { app, names })));
         }
@@ -120,8 +117,6 @@ pub(super) struct LocalSettings {
     pub(super) runner: Arc<dyn ProgramRunner>,
     /// The spec at the time the app was opened.
     pub(super) spec: AppSpec,
-    /// Whether settings were numbered at that time. A rollout finishes in the format in which it started.
-    pub(super) has_numbers: bool,
     pub(super) liveness: watch::Receiver<Liveness>,
     /// `None` if the driver has no link to a VM.
     pub(super) vm: Option<Arc<AppVm>>,
@@ -135,13 +130,10 @@ impl LocalSettings {
         self.vm.as_ref().map(|vm| vm.slot()).unwrap_or_default()
     }
 
-    /// The app's spec with these settings, or `None` if the cluster does not number settings.
-    fn numbered(&self, settings: SettingsId) -> Option<AppSpec> {
+    /// The app's spec with these settings. An app that has just been removed keeps the spec that it was opened with.
+    fn spec_with(&self, settings: SettingsId) -> AppSpec {
         let state = self.node.cluster.state();
-        if !self.has_numbers {
-            return None;
-        }
-        state.apps.get(&self.spec.name).map(|app| app.spec_with(settings))
+        state.apps.get(&self.spec.name).map_or_else(|| self.spec.clone(), |app| app.spec_with(settings))
     }
 
     /// Switches the running app to the spec's health checks once it passes them. `offered` holds the last ones offered.
@@ -181,9 +173,8 @@ impl LocalSettings {
 }
 
 impl SettingsSource for LocalSettings {
-    fn start_settings(&self, settings: SettingsId) -> Result<Option<StartSettings>, DriverError> {
-        let spec = self.numbered(settings);
-        spec.map(|spec| self.node.start_settings(&spec, settings)).transpose()
+    fn start_settings(&self, settings: SettingsId) -> Result<StartSettings, DriverError> {
+        self.node.start_settings(&self.spec_with(settings), settings)
     }
 
     fn writable_paths(&self, settings: SettingsId) -> BTreeSet<String> {
@@ -193,9 +184,7 @@ impl SettingsSource for LocalSettings {
     }
 
     fn runs_with(&self, settings: SettingsId) {
-        self.health.judge_by((settings, self.slot()), || {
-            self.monitor(&self.numbered(settings).unwrap_or_else(|| self.spec.clone()))
-        });
+        self.health.judge_by((settings, self.slot()), || self.monitor(&self.spec_with(settings)));
     }
 
     fn observed(&self, seen: &Observation) {

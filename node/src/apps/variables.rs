@@ -79,7 +79,7 @@ pub(super) async fn until_reported(settings: &LocalSettings) {
     let now = stamp(settings).await.flatten();
     let mut compared = settings.variables.compared.subscribe();
     let has_no_file = now.is_none() && compared.borrow().is_none();
-    if has_no_file || !settings.has_numbers || *settings.liveness.borrow() == Liveness::Down {
+    if has_no_file || *settings.liveness.borrow() == Liveness::Down {
         return;
     }
     settings.variables.prompt.notify_one();

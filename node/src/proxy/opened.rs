@@ -3,7 +3,6 @@
 use super::site::Served;
 use crate::cluster::SecretKeeper;
 use jiff::Timestamp;
-use relupd_core::format::{Change, Format};
 use relupd_core::https::Domain;
 use relupd_core::ids::Digest;
 use relupd_core::state::app::App;
@@ -24,16 +23,14 @@ impl OpenedCertificates {
         &mut self,
         app: &App,
         domains: &[Domain<'_>],
-        format: Format,
         now: Timestamp,
     ) -> BTreeMap<String, Served> {
         let mut all: BTreeMap<String, Served> = BTreeMap::new();
         for domain in domains {
             let Some(certificate) = domain.served else { continue };
-            // 0.4.0 expects a file for each domain, and can be put back until the format is raised.
-            let is_shared = domain.is_own && format.has(Change::Sites);
             // A domain may be longer than a file name.
-            let name = if is_shared { "own".to_owned() } else { Digest::of(domain.name.as_bytes()).short() };
+            let name =
+                if domain.is_own { "own".to_owned() } else { Digest::of(domain.name.as_bytes()).short() };
             let file = format!("{}.{name}.pem", app.name());
             if let Some(shared) = all.get_mut(&file) {
                 shared.others.push(domain.name.to_owned());
@@ -103,7 +100,7 @@ mod tests {
                 issued: None,
                 request: None,
             };
-            let served = opened.of(app, &[domain], Format::NEWEST, Timestamp::UNIX_EPOCH);
+            let served = opened.of(app, &[domain], Timestamp::UNIX_EPOCH);
             assert_eq!(served[file].is_valid, is_valid, "key {key}");
         }
     }

@@ -78,7 +78,7 @@ impl AppRoute {
         let now = wall();
         let domains =
             if self.proxy.serves_https() { https::domains(&app.https, &proxy, now) } else { Vec::new() };
-        let certificates = self.certificates.lock().await.of(app, &domains, self.cluster.state().format, now);
+        let certificates = self.certificates.lock().await.of(app, &domains, now);
         let is_ordering = domains.iter().any(Domain::is_being_ordered);
         let password = self.password.lock().await.of(app, &proxy);
         Site {

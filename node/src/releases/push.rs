@@ -4,7 +4,6 @@
 use super::{NodeReleases, RequestError, record};
 use crate::store::{StoreError, StoreKey};
 use bytes::Bytes;
-use relupd_core::format::Change;
 use relupd_core::ids::Digest;
 use relupd_core::message;
 use relupd_core::spec::DriverKind;
@@ -102,10 +101,8 @@ impl NodeReleases {
         }
         let info = self.info(manifest).await?;
         self.store.put_manifest(manifest.to_bytes().into()).await?;
-        // An older format refuses the record, as it must if the release has another version than it was built as.
-        let has_origin = self.cluster.state().format.has(Change::Deploys) || manifest.label().is_some();
         let origin = Origin { built_as: manifest.built_as(), content: manifest.content(), commit: None };
-        Ok(ReleaseRecord { origin: has_origin.then(|| origin.into()), ..record(manifest, info, who) })
+        Ok(ReleaseRecord { origin: Some(origin.into()), ..record(manifest, info, who) })
     }
 
     /// Returns the registered release that is another build of the same source, if any.

@@ -3,7 +3,6 @@
 use super::survey::Surveyor;
 use crate::cluster::Cluster;
 use crate::query::QueryRouter;
-use relupd_core::format::Change;
 use relupd_core::site::PERIOD;
 use relupd_core::state::actor::Actor;
 use relupd_net::membership::GossipView;
@@ -21,9 +20,7 @@ pub(crate) async fn watch_sites(
     let mut leadership = cluster.leadership();
     while leadership.wait_for(|leadership| leadership.is_self).await.is_ok() {
         let state = cluster.state();
-        if state.format.has(Change::SiteFailures) {
-            record(&cluster, &Surveyor { state: &state, gossip: &gossip, hosts: &hosts }).await;
-        }
+        record(&cluster, &Surveyor { state: &state, gossip: &gossip, hosts: &hosts }).await;
         sleep(PERIOD).await;
     }
 }

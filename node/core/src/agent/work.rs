@@ -6,15 +6,12 @@ use super::core::{Core, INTERRUPT_GRACE, REDECIDE_EVERY, Scheduled, Snapshot};
 use super::ledger::LedgerEntry;
 use super::outcome::{Ended, FollowUp};
 use crate::clock::Monotonic;
-use crate::format::Format;
 use crate::state::ClusterState;
 
 /// The work of one app's agent, and its current task.
 #[derive(Debug)]
 pub struct Work {
     core: Core,
-    /// The cluster's format when the app was opened.
-    format: Format,
     current: Current,
     /// Health should be checked now.
     prompts_health: bool,
@@ -66,8 +63,8 @@ pub enum NextTask {
 
 impl Work {
     #[must_use]
-    pub const fn new(core: Core, format: Format) -> Self {
-        Self { core, format, current: Current::Rest { until: None }, prompts_health: false }
+    pub const fn new(core: Core) -> Self {
+        Self { core, current: Current::Rest { until: None }, prompts_health: false }
     }
 
     #[must_use]
@@ -183,7 +180,7 @@ impl Work {
         let now = snapshot.now;
         self.core.refresh(snapshot);
         let next = self.core.next(snapshot);
-        let action = if self.is_outdated(&snapshot.state) { None } else { next };
+        let action = if self.core.spec_changed(&snapshot.state) { None } else { next };
         let Some(action) = action else {
             self.current = Current::Left;
             return NextTask::Leave;
@@ -212,12 +209,6 @@ impl Work {
                 None => self.act(effect, self.core.ledger().clone(), snapshot),
             },
         }
-    }
-
-    /// A changed spec or a raised format takes effect between rollouts, never during one.
-    fn is_outdated(&self, state: &ClusterState) -> bool {
-        let is_in_rollout = state.apps.get(&self.core.app).is_none_or(|app| app.rollout.is_some());
-        self.core.spec_changed(state) || (!is_in_rollout && state.format != self.format)
     }
 
     /// Starts a recorded effect. `earlier` is the ledger without that record.

@@ -28,7 +28,7 @@ const fn check_of(cause: &RestartCause) -> CheckName {
         RestartCause::NotLoaded { .. } | RestartCause::NoCodeChange { .. } => CheckName::RELUP_COMPLETE,
         RestartCause::Startup { .. } | RestartCause::Assets => CheckName::STARTUP,
         RestartCause::Shape { .. } | RestartCause::NotInspected { .. } => CheckName::STATE_CONVERTED,
-        RestartCause::Leftover { .. } | RestartCause::OlderVm => CheckName::NO_LEFTOVERS,
+        RestartCause::Leftover { .. } => CheckName::NO_LEFTOVERS,
         RestartCause::ErtsRebuilt { .. } | RestartCause::Rebuilt { .. } | RestartCause::NativeCode { .. } => {
             CheckName::SAME_LIBRARIES
         }

@@ -1,6 +1,5 @@
 //! What a node is doing with an app, which decides what its samples mean.
 
-use crate::format::Format;
 use crate::ids::{AppName, NodeId, ReleaseVersion, RolloutId};
 use crate::spec::{AppSpec, DriverKind, Gates};
 use crate::state::ClusterState;
@@ -48,7 +47,7 @@ impl Activity {
             _ => Part::Unchanged,
         };
         let releases = [from.release(), rollout.plan.to.release()];
-        Self::Exposed(Arc::new(Subject::new(rollout.id, releases, &rollout.spec, state.format)), part)
+        Self::Exposed(Arc::new(Subject::new(rollout.id, releases, &rollout.spec)), part)
     }
 
     /// The release that runs, unless it is unknown, changing or on trial.
@@ -72,7 +71,6 @@ pub struct Subject {
     pub has_vm: bool,
     /// Whether the processes keep the state that the old code built.
     pub is_hot: bool,
-    pub format: Format,
     pub bake: Duration,
     /// The longer of the canary's bake and the other nodes'.
     pub longest_bake: Duration,
@@ -86,7 +84,7 @@ pub struct Subject {
 
 impl Subject {
     #[must_use]
-    pub fn new(rollout: RolloutId, [from, to]: [ReleaseId; 2], spec: &AppSpec, format: Format) -> Self {
+    pub fn new(rollout: RolloutId, [from, to]: [ReleaseId; 2], spec: &AppSpec) -> Self {
         Self {
             rollout,
             from,
@@ -94,7 +92,6 @@ impl Subject {
             gates: spec.upgrade.gates.as_deref().cloned().unwrap_or_default(),
             has_vm: spec.driver == DriverKind::Erlang,
             is_hot: true,
-            format,
             bake: spec.upgrade.bake,
             longest_bake: spec.upgrade.longest_bake(),
             longest_wait: spec.upgrade.progress_deadline / 2,

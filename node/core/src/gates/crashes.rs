@@ -5,7 +5,6 @@ use super::sample::Rates;
 use super::signature::{Cause, Signature};
 use super::statistics::chance;
 use super::trial::{AT_THE_LOAD, BRIEF_OUTAGE, Occurrences, Trial, meanwhile};
-use crate::format::Change;
 use crate::state::finding::{Caveat, NewCrash};
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -176,8 +175,7 @@ fn judge(
             .map_or_else(|| signature.to_string(), |frame| format!("{} in {frame}", signature.kind)),
         is_changed,
         count: seen.count,
-        long_lived: Some(seen.long_lived)
-            .filter(|count| *count > 0 && trial.subject.format.has(Change::Outages)),
+        long_lived: Some(seen.long_lived).filter(|count| *count > 0),
         within: trial.rates.span.saturating_sub(seen.first_at).max(Duration::from_secs(1)),
         peers: trial.peers_without(signature),
         caveat,

@@ -6,7 +6,6 @@ use super::outages::suspected;
 use super::rates::{FEWEST_REQUESTS, worse};
 use super::sample::{HANG, Rates};
 use super::trial::Trial;
-use crate::format::Change;
 use crate::ids::RolloutId;
 use crate::spec::{GateAction, Signal};
 use crate::state::finding::{Finding, Observed, Outage, QueryResult, Requests};
@@ -30,7 +29,7 @@ pub struct Judgement {
     pub is_undecided: bool,
     /// The bake must not end, because a gate still lacks its result.
     pub is_pending: bool,
-    /// What all this is based on. `None` before format 13, and for an app without a VM.
+    /// What all this is based on. `None` for an app without a VM.
     pub observed: Option<Observed>,
 }
 
@@ -50,9 +49,9 @@ impl Judgement {
             judgement.add_signals(trial, history);
             // A VM is slowest to report just when much crashes.
             let awaits_load = trial.sees_requests.is_none() && age < FIRST_JUDGEMENT_WITHIN;
-            judgement.is_pending |= awaits_load && trial.subject.format.has(Change::Outages);
+            judgement.is_pending |= awaits_load;
             judgement.is_pending &= age < trial.subject.bake + trial.subject.longest_wait;
-            judgement.observed = trial.subject.format.has(Change::Outages).then(|| observed(trial));
+            judgement.observed = Some(observed(trial));
         }
         judgement.add_requests(trial);
         judgement.add_queries(trial);
@@ -108,9 +107,6 @@ impl Judgement {
 
     /// Returns the signal whose rate needs no finding of its own, because the outage covers it.
     fn add_outage(&mut self, trial: &Trial, before: Rates, new_crashes: u64) -> Option<Signal> {
-        if !trial.subject.format.has(Change::Outages) {
-            return None;
-        }
         let rate = suspected(trial, before, new_crashes)?;
         let (signal, gates) = (rate.signal, &trial.subject.gates);
         let is_by_crashes =

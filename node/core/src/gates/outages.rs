@@ -3,7 +3,6 @@
 use super::sample::{HANG, Rates};
 use super::statistics::chance;
 use super::trial::{FailingPeriod, Trial};
-use crate::format::Change;
 use crate::spec::Signal;
 use crate::state::finding::{Measure, Outage, WorseRate};
 use std::time::Duration;
@@ -37,7 +36,7 @@ pub(super) fn suspected(trial: &Trial, before: Rates, new_crashes: u64) -> Optio
     let (_, shared) = on_peers(trial, outage, false);
     let is_shared = failed(&shared) >= LEAST && 4 * failed(&shared) > shared.received();
     // In an Erlang cluster, the release's crashes can take the other nodes down too.
-    let is_by_release = trial.subject.format.has(Change::Peers) && 2 * new_crashes > failed(&here);
+    let is_by_release = 2 * new_crashes > failed(&here);
     if is_shared && !is_by_release {
         return None;
     }

@@ -1,7 +1,6 @@
 //! Orders the steps of a plan: failing nodes go first, then those with traffic, and skipped nodes last.
 
 use super::plan::{Draft, mark_canary};
-use crate::format::Change;
 use crate::ids::NodeId;
 use crate::spec::Unreachable;
 use crate::state::ClusterState;
@@ -40,16 +39,14 @@ impl Draft {
         self
     }
 
+    /// Marks the nodes to skip, and puts the steps in their order.
+    ///
     /// # Errors
     ///
-    /// If the cluster's format cannot skip a requested node, or only skipped nodes lack the committed revision.
+    /// If only skipped nodes lack the committed revision.
     pub fn arranged(mut self, state: &ClusterState, skips: &Skips) -> Result<Self, Rejection> {
-        let (app, format) = (state.app(&self.app)?, state.format);
-        let can_skip = format.has(Change::SkippedNodes);
-        if !can_skip && !skips.requested.is_empty() {
-            return Err(Rejection::FormatNotRaised { needs: Change::SkippedNodes.since(), format });
-        }
-        let skips_dead = can_skip && app.spec.upgrade.chosen_for_unreachable() != Some(Unreachable::Refuse);
+        let app = state.app(&self.app)?;
+        let skips_dead = app.spec.upgrade.chosen_for_unreachable() != Some(Unreachable::Refuse);
         for step in &mut self.steps {
             let is_requested = skips.requested.contains(&step.node);
             step.skip = match skips.dead.get(&step.node) {
@@ -67,7 +64,7 @@ impl Draft {
             self.steps.clear();
         }
         let kind = RolloutKind::of(&self.purpose, self.proposal.is_some(), &self.steps);
-        let failing_first = kind.puts_failing_first(app, format);
+        let failing_first = kind.puts_failing_first(app);
         self.steps.sort_by_key(|step| (step.skip.is_some(), !(failing_first && is_failing(app, step.node))));
         mark_canary(app, &mut self.steps);
         Ok(self)
@@ -103,7 +100,7 @@ pub fn last_healthy(state: &ClusterState, plan: &Plan, is_reachable: impl Fn(Nod
     let first = steps.iter().filter(|step| step.canary || !has_canary).take(limit);
     let first: Vec<NodeId> = first.map(|step| step.node).collect();
     // A failing node is healthy again before any other node is changed.
-    let gains_one = plan.kind().puts_failing_first(app, state.format)
-        && steps.iter().any(|step| is_failing(app, step.node));
+    let gains_one =
+        plan.kind().puts_failing_first(app) && steps.iter().any(|step| is_failing(app, step.node));
     if !gains_one && healthy.iter().all(|node| first.contains(node)) { healthy } else { Vec::new() }
 }

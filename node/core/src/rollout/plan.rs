@@ -3,7 +3,7 @@
 use super::assessment::UNREACHABLE_AFTER;
 use super::relups::{can_be_hot, refuse_against_tls};
 use crate::driver::{Condition, Method, Revision, Running};
-use crate::format::{Change, FactOrText};
+use crate::format::FactOrText;
 use crate::ids::{AppName, NodeId, ReleaseVersion, SettingsId};
 use crate::method::{SecondInstance, Situation, choose};
 use crate::spec::{AppSpec, MethodPolicy};
@@ -202,10 +202,6 @@ pub(super) fn mark_canary(app: &App, steps: &mut [PlanStep]) {
 }
 
 fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<'a>, Rejection> {
-    let knows_revisions = state.format.has(Change::Revisions);
-    if !knows_revisions && !matches!(goal, Goal::Version(_)) {
-        return Err(Rejection::FormatNotRaised { needs: Change::Revisions.since(), format: state.format });
-    }
     let name = || app.name().clone();
     let release = |revision: &RevisionId| state.release(&revision.name, &revision.version);
     let returned = |revision: &RevisionId| {
@@ -230,7 +226,7 @@ fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<
         !app.settings.contains_key(settings)
             || app.deployed_settings(*settings).is_some_and(|known| {
                 known.has_settings_of(&app.spec)
-                    && app.spec.changed_paths(known, state.format).is_none()
+                    && app.spec.changed_paths(known).is_none()
                     && !app.spec.adds_packages_to(known)
             })
     };
@@ -238,10 +234,10 @@ fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<
     let known = app.current.as_ref().map(|revision| revision.settings).filter(runs_spec);
     let kept = if !is_drifting && !matches!(goal, Goal::Restart { .. }) { known } else { None };
     let settings = kept.unwrap_or(SettingsId::UNNUMBERED);
-    let renews_settings = knows_revisions && kept.is_none();
+    let renews_settings = kept.is_none();
     let unset = app.unset_secrets();
     let applies_spec = renews_settings && !matches!(goal, Goal::Restart { .. });
-    if applies_spec && !unset.is_empty() && state.format.has(Change::Secrets) {
+    if applies_spec && !unset.is_empty() {
         return Err(Rejection::SecretsNotSet { app: name(), names: unset });
     }
     Ok(Target { release, settings, renews_settings, spec: app.spec.clone() })
@@ -253,12 +249,6 @@ fn rollback_target(
     selected: Option<&RevisionId>,
     keeps_settings: bool,
 ) -> Result<RevisionId, Rejection> {
-    if (selected.is_some() || keeps_settings) && !state.format.has(Change::RollbackTargets) {
-        return Err(Rejection::FormatNotRaised {
-            needs: Change::RollbackTargets.since(),
-            format: state.format,
-        });
-    }
     let kept = app.current.as_ref().filter(|_| keeps_settings);
     // With the current settings, an earlier revision of the current release would change nothing.
     let is_change = |earlier: &&RevisionId| kept.is_none_or(|current| !earlier.is_of(&current.release()));
@@ -339,9 +329,9 @@ fn step_to(state: &ClusterState, app: &App, node: NodeId, target: &Target<'_>) -
         }
     };
     // Both instances would run in the directory whose links change.
-    let relinks = from.as_ref().is_some_and(|from| {
-        from.is_of(&target.release.id) && changed_paths(state, app, from, target).is_some()
-    });
+    let relinks = from
+        .as_ref()
+        .is_some_and(|from| from.is_of(&target.release.id) && changed_paths(app, from, target).is_some());
     // No setting is named if those of the running VM are unknown.
     if relinks || matches!(&because, Because::Settings { names } if names.is_empty()) {
         situation.second_instance = SecondInstance::NotAllowed;
@@ -380,9 +370,6 @@ fn changes(
     from: Option<&RevisionId>,
     target: &Target<'_>,
 ) -> Option<(Method, Because)> {
-    if !state.format.has(Change::Revisions) {
-        return None;
-    }
     let from = from?;
     if instance.observed.as_ref().is_some_and(|seen| seen.without_relupd().is_some()) {
         return Some((Method::Restart, Because::Adopted));
@@ -396,8 +383,7 @@ fn changes(
         true => instance.differs.clone(),
         false => app.variables_to_restore(from.settings, target.settings),
     };
-    let of_spec =
-        target.spec.changed_settings(known).into_iter().chain(changed_paths(state, app, from, target));
+    let of_spec = target.spec.changed_settings(known).into_iter().chain(changed_paths(app, from, target));
     let names: BTreeSet<String> = of_spec.chain(of_host).collect();
     if !names.is_empty() {
         return Some((Method::Restart, Because::Settings { names: names.into_iter().collect() }));
@@ -411,11 +397,11 @@ fn changes(
     has_step.then_some((Method::Hot, Because::Settings { names }))
 }
 
-/// Settings record the writable paths that they were deployed with, so only other settings can bring other paths.
-fn changed_paths(state: &ClusterState, app: &App, from: &RevisionId, target: &Target<'_>) -> Option<String> {
+/// The key of the writable paths, if the target changes them. Settings record their paths, so only other settings can.
+fn changed_paths(app: &App, from: &RevisionId, target: &Target<'_>) -> Option<String> {
     let known = app.deployed_settings(from.settings)?;
     if target.renews_settings || from.settings != target.settings {
-        target.spec.changed_paths(known, state.format)
+        target.spec.changed_paths(known)
     } else {
         None
     }
@@ -533,7 +519,7 @@ fn waits_for_health(state: &ClusterState, app: &App, instance: &Instance) -> boo
     };
     let needs_fix = instance.failing().is_some()
         && !seen.condition.is_contradictory()
-        && RolloutKind::CatchUp.puts_failing_first(app, state.format);
+        && RolloutKind::CatchUp.puts_failing_first(app);
     instance.healthy != Some(true) && !needs_fix
 }
 

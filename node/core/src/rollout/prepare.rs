@@ -4,7 +4,7 @@
 use super::assessment::{Assessment, View, Waiting, no_nodes_left, paused, refusal};
 use super::{failing, quorum, tasks, unreachable};
 use crate::driver::{Check, CheckResult, Running};
-use crate::format::{Change, FactOrText};
+use crate::format::FactOrText;
 use crate::ids::NodeId;
 use crate::spec::{AlreadyUnhealthy, MethodPolicy, Unreachable};
 use crate::state::app::Order;
@@ -154,7 +154,7 @@ fn absent(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Option<Read
 
 /// Handles a node that would block a rollback, for example because its disk is full.
 fn left_behind(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Option<Readiness> {
-    if view.rollout.plan.purpose != Purpose::Rollback || !view.state.format.has(Change::PartialRollbacks) {
+    if view.rollout.plan.purpose != Purpose::Rollback {
         return None;
     }
     let patience = ROLLBACK_PATIENCE.min(view.rollout.spec.upgrade.progress_deadline);
@@ -222,10 +222,7 @@ fn health_before(view: &View<'_>, node: NodeId) -> HealthBefore {
         return HealthBefore::Good;
     }
     let Some(instance) = view.instance(node) else { return HealthBefore::Unknown };
-    if plan.purpose == Purpose::CatchUp
-        && view.state.format.has(Change::Revisions)
-        && instance.settled.is_none()
-    {
+    if plan.purpose == Purpose::CatchUp && instance.settled.is_none() {
         // Leftovers from an earlier app say nothing about this app's health.
         return HealthBefore::Good;
     }
@@ -236,9 +233,7 @@ fn health_before(view: &View<'_>, node: NodeId) -> HealthBefore {
     let down = instance.observed.as_ref().is_some_and(|observed| observed.running == Running::Down);
     match instance.healthy {
         // Its agent waits for the catch-up before it starts the app.
-        _ if down && plan.purpose == Purpose::CatchUp && view.state.format.has(Change::CatchUpFirst) => {
-            HealthBefore::Good
-        }
+        _ if down && plan.purpose == Purpose::CatchUp => HealthBefore::Good,
         _ if down => HealthBefore::Unhealthy,
         Some(true) => HealthBefore::Good,
         Some(false) => HealthBefore::Unhealthy,

@@ -2,7 +2,7 @@
 
 use super::stale_state::failed_pair;
 use crate::checks::CheckId;
-use crate::format::{Change, FactOrText};
+use crate::format::FactOrText;
 use crate::spec::{AppSpec, DriverKind, MethodPolicy};
 use crate::state::ClusterState;
 use crate::state::app::App;
@@ -56,8 +56,7 @@ fn hot_reason(
         return Err(Because::CarriesTls { library: (*library).to_owned() });
     }
     if state.derived_relup(&from.name, here, there).is_some() {
-        if state.format.has(Change::FailedPairs)
-            && app.spec.upgrade.method == MethodPolicy::Auto
+        if app.spec.upgrade.method == MethodPolicy::Auto
             && let Some(rollout) = failed_pair(state, &app.spec.name, from.manifest, to.id.manifest)
         {
             return Err(Because::FailedHot { rollout });

@@ -1,7 +1,6 @@
 //! How long a rollout waits for an unreachable node that it has not changed, and what it does then.
 
 use super::assessment::{UNREACHABLE_AFTER, View};
-use crate::format::Change;
 use crate::spec::Unreachable;
 use crate::state::rollout::Phase;
 use crate::state::rollout_kind::RolloutKind;
@@ -14,7 +13,7 @@ const DEAD_AFTER: Duration = Duration::from_secs(15);
 /// `unreachable` apply.
 pub(super) fn shortcut(view: &View<'_>) -> Option<(Duration, Unreachable)> {
     let (kind, policy) = (view.rollout.plan.kind(), &view.rollout.spec.upgrade);
-    if !view.state.format.has(Change::SkippedNodes) || kind == RolloutKind::Planned {
+    if kind == RolloutKind::Planned {
         return None;
     }
     let dead_after = DEAD_AFTER.min(policy.progress_deadline);

@@ -110,19 +110,6 @@ impl UpgradePolicy {
     pub fn chosen_for_old_code(&self) -> Option<OldCode> {
         (self.explicit.old_code || self.hot.old_code != OldCode::Wait).then_some(self.hot.old_code)
     }
-
-    /// Sets the five keys whose defaults changed with format 13 to the values that they had before.
-    pub(crate) fn keep_defaults_of_format_12(&mut self) {
-        self.explicit = ExplicitRefusals {
-            already_unhealthy: self.already_unhealthy == AlreadyUnhealthy::Refuse,
-            unreachable: self.unreachable == Unreachable::Refuse,
-            old_code: self.hot.old_code == OldCode::Wait,
-        };
-        let gates = self.gates.get_or_insert_default();
-        for signal in [Signal::ServerErrors, Signal::Latency] {
-            gates.actions.entry(signal).or_insert(GateAction::Warn);
-        }
-    }
 }
 
 /// The keys that the spec's file sets to their stored default, so that the value does not show it.

@@ -5,173 +5,91 @@
 
 use super::ClusterState;
 use super::alert::Alert;
-use super::command::{Command, Decision, Entry, Report};
-use super::delivery::Topic;
-use super::failure::Failure;
-use super::finding::Finding;
-use super::incident::Incident;
+use super::command::{Command, Entry};
 use super::rejection::Rejection;
-use super::rollout::{HaltReason, LeftOut};
-use crate::driver::RollbackStrategy;
-use crate::format::{Change, DecodeError, FactOrText, Format};
+use crate::format::{DecodeError, Format};
 use crate::ids::{CommandId, Digest};
+use crate::state::migrate::rules::Change;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 impl Command {
-    /// The first format that supports this command.
+    /// The first live format that supports this command.
     #[must_use]
     pub fn since(&self) -> Format {
         match self {
+            Self::Fenced { command, .. } => command.since(),
             Self::ApplyApp { spec } => spec.format(),
-            Self::SavePlan { proposal, steps, runs_tasks, renews_settings, leaving, exemptions, .. } => {
-                highest([
-                    (!exemptions.is_empty()).then_some(Change::Peers.since()),
-                    proposal.as_ref().map(|proposal| proposal.spec.format()),
-                    proposal.as_ref().and_then(|proposal| proposal.lifts).map(|_| Change::Retries.since()),
-                    proposal.is_some().then_some(Change::Deploys.since()),
-                    steps.iter().any(|step| step.skip.is_some()).then_some(Change::SkippedNodes.since()),
-                    (*runs_tasks || *renews_settings || !leaving.is_empty()).then_some(Format::OF_0_2),
-                ])
+            Self::SavePlan { proposal, .. } => {
+                highest(proposal.iter().map(|proposal| proposal.spec.format()))
             }
-            Self::Observe { observation, differs, noted, .. } => highest([
-                noted
-                    .as_ref()
-                    .and_then(|noted| noted.notes.observed.as_ref())
-                    .map(|_| Change::Outages.since()),
-                noted.iter().flat_map(|noted| &noted.notes.warnings).map(Finding::since).max(),
-                (observation.old_instance.is_some() || !differs.is_empty()).then_some(Format::OF_0_2),
-            ]),
-            Self::RegisterRelease { release, replaces, .. } => highest([
-                release.origin.is_some().then_some(Change::Deploys.since()),
-                replaces.then_some(Format::OF_0_2),
-                (!release.only_for.is_empty()).then_some(Change::LimitedKeys.since()),
-            ]),
-            Self::Decide { decisions, .. } => highest(decisions.iter().map(|decision| match decision {
-                Decision::MarkFailing { .. } => Some(Change::FailingFirst.since()),
-                Decision::Skip { reason: FactOrText::Fact(LeftOut::NotPrepared), .. } => {
-                    Some(Change::PartialRollbacks.since())
-                }
-                Decision::ExcuseHarms { .. }
-                | Decision::Halt {
-                    reason:
-                        HaltReason::PeersFailed { .. }
-                        | HaltReason::StillFailing { .. }
-                        | HaltReason::TooFewHealthy(_),
-                } => Some(Change::Peers.since()),
-                _ => None,
-            })),
-            Self::ReportHarms { .. } => Change::Peers.since(),
-            Self::ClaimStuckReplacement { .. } => Change::StuckInstances.since(),
-            Self::SetAlerts { alerts, starts } => highest([
-                Some(Change::Webhooks.since()),
-                alerts.iter().map(Alert::since).max(),
-                (!starts.is_empty()).then_some(Change::AlertDetails.since()),
-            ]),
-            Self::SetWebhook { settings: Some(settings), .. }
-                if [Topic::ProxyDown, Topic::VmLimit, Topic::Resolved]
-                    .iter()
-                    .any(|topic| settings.topics.contains(topic)) =>
-            {
-                Change::AlertDetails.since()
+            Self::SetAlerts { alerts, .. } => highest(alerts.iter().map(Alert::since)),
+            Self::SetWebhook { settings, .. } => {
+                highest(settings.iter().flat_map(|settings| &settings.topics).map(|topic| topic.since()))
             }
-            Self::SetWebhook { settings: Some(settings), .. }
-                if settings.topics.contains(&Topic::SplitMnesia) =>
-            {
-                Change::SplitMnesia.since()
-            }
-            Self::DrainNode { unavailable: Some(_), .. } | Self::RemoveNode { unavailable: Some(_), .. } => {
-                Change::QuorumGuard.since()
-            }
-            Self::AttachToRelease { .. } | Self::Report { report: Report::NeedsRestart { .. }, .. } => {
-                Change::DerivedRelups.since()
-            }
-            Self::Report { report: Report::Failed { failure: Failure::Gate { finding } }, .. } => {
-                finding.since()
-            }
-            Self::SetMaintenance { .. } | Self::ChangeHttps { .. } => Change::Proxy.since(),
-            Self::SetProxyAuthority { .. } => Change::Failover.since(),
-            Self::ClaimReplacement { .. }
-            | Self::ReportIncident {
-                incident: Incident::Replaced { .. } | Incident::NotReplaced { .. },
-                ..
-            } => Change::Replacements.since(),
-            Self::Report {
-                report: Report::Reverted { by: Some(RollbackStrategy::KeepInstance), .. },
-                ..
-            } => Change::SharedFailures.since(),
-            Self::SetHostAddresses { .. } => Change::HostAddresses.since(),
-            Self::SetWebhook { settings: Some(settings), .. }
-                if settings.topics.contains(&Topic::UnconnectedVms) =>
-            {
-                Change::UnconnectedVms.since()
-            }
-            Self::SetSiteFailure { .. } => Change::SiteFailures.since(),
-            Self::SetWebhook { settings: Some(settings), .. }
-                if settings.topics.contains(&Topic::SiteFailing)
-                    || settings.topics.contains(&Topic::SiteRecovered) =>
-            {
-                Change::SiteFailures.since()
-            }
-            Self::SetNodeLabels { .. } => Change::Labels.since(),
-            Self::ReportLateCrash { .. } => Change::LateCrashes.since(),
-            Self::RecordSession { session, .. } if session.is_run => Change::OneOffCommands.since(),
-            Self::SetWebhook { settings: Some(settings), .. }
-                if settings.topics.contains(&Topic::NewCrash) =>
-            {
-                Change::LateCrashes.since()
-            }
-            Self::Fenced { command, .. } => command.since().max(Change::Rotation.since()),
-            Self::ReplaceOperatorKey { .. } => Change::NewOperatorKeys.since(),
-            Self::Keys(_) => Change::Rotation.since(),
-            Self::AddOperator { operator } if !operator.limits.is_empty() => Change::LimitedKeys.since(),
-            Self::AddOperator { operator } if operator.key.is_some() => Change::Rotation.since(),
-            Self::OverrideAndStart { .. } | Self::SetFreeze { .. } => Change::Freezes.since(),
-            Self::SetWebhook { .. } | Self::TestWebhook { .. } | Self::ReportDelivery { .. } => {
-                Change::Webhooks.since()
-            }
-            Self::DrainNode { .. }
-            | Self::UndrainNode { .. }
-            | Self::RenameNode { .. }
-            | Self::RemoveRelease { .. }
-            | Self::ReportIncident { .. }
-            | Self::Certify { .. }
-            | Self::SetConsoleRight { .. }
-            | Self::RecordSession { .. }
-            | Self::SetSecret { .. }
-            | Self::RemoveSecret { .. }
-            | Self::SealSecrets { .. }
-            | Self::ReportTask(_)
-            | Self::SettleTask { .. }
-            | Self::RemoveApp { .. }
-            | Self::ReportGone { .. } => Format::OF_0_2,
+            // There is no wildcard, so that a new command has to state its format.
             Self::IssueToken { .. }
             | Self::AdmitNode { .. }
             | Self::DescribeNode { .. }
             | Self::RequestCertificate { .. }
             | Self::RenewCertificate { .. }
             | Self::RemoveNode { .. }
-            | Self::SealAuthorityKey { .. }
+            | Self::RenameNode { .. }
+            | Self::SetHostAddresses { .. }
+            | Self::SetNodeLabels { .. }
+            | Self::DrainNode { .. }
+            | Self::UndrainNode { .. }
             | Self::RaiseFormat { .. }
+            | Self::SealAuthorityKey { .. }
+            | Self::Keys(_)
             | Self::AddOperator { .. }
+            | Self::ReplaceOperatorKey { .. }
             | Self::RevokeOperator { .. }
+            | Self::SetConsoleRight { .. }
+            | Self::RecordSession { .. }
+            | Self::RegisterRelease { .. }
+            | Self::AttachToRelease { .. }
+            | Self::RemoveRelease { .. }
+            | Self::LiftQuarantine { .. }
             | Self::SetRunning { .. }
+            | Self::RemoveApp { .. }
+            | Self::SetFreeze { .. }
+            | Self::SetMaintenance { .. }
+            | Self::ChangeHttps { .. }
+            | Self::SetSecret { .. }
+            | Self::RemoveSecret { .. }
+            | Self::SealSecrets { .. }
+            | Self::Certify { .. }
+            | Self::SetProxyAuthority { .. }
+            | Self::ClaimReplacement { .. }
+            | Self::ClaimStuckReplacement { .. }
+            | Self::RepairNode { .. }
             | Self::StartRollout { .. }
+            | Self::OverrideAndStart { .. }
             | Self::Pause { .. }
             | Self::Resume { .. }
             | Self::Promote { .. }
             | Self::Abort { .. }
-            | Self::LiftQuarantine { .. }
-            | Self::RepairNode { .. }
+            | Self::Decide { .. }
+            | Self::SettleTask { .. }
+            | Self::Observe { .. }
             | Self::Report { .. }
-            | Self::ReportOrphan { .. } => Format::FIRST,
+            | Self::ReportTask(_)
+            | Self::ReportOrphan { .. }
+            | Self::ReportGone { .. }
+            | Self::ReportIncident { .. }
+            | Self::ReportLateCrash { .. }
+            | Self::ReportHarms { .. }
+            | Self::TestWebhook { .. }
+            | Self::ReportDelivery { .. }
+            | Self::SetSiteFailure { .. } => Format::OLDEST_LIVE,
         }
     }
 }
 
-/// A command with several optional parts needs the newest format of those that it has.
-fn highest(parts: impl IntoIterator<Item = Option<Format>>) -> Format {
-    parts.into_iter().flatten().fold(Format::FIRST, Format::max)
+/// The format that a command with several parts needs.
+fn highest(parts: impl Iterator<Item = Format>) -> Format {
+    parts.fold(Format::OLDEST_LIVE, Format::max)
 }
 
 impl ClusterState {
@@ -187,12 +105,14 @@ impl ClusterState {
     /// Rejects a command that some node cannot read. This is checked before the command enters the log, because a
     /// daemon must stop at an entry it cannot read. A proposer that has applied a format raise knows that the raise is
     /// committed, so no leader can order the command before it.
-    pub fn refuse_newer(&self, command: &Command) -> Result<(), Rejection> {
+    ///
+    /// The entries of older formats pass, because the releases that wrote them made the same check.
+    pub(super) fn refuse_newer(&self, command: &Command) -> Result<(), Rejection> {
         if let Command::RaiseFormat { to } = command {
             return self.refuse_raising(*to);
         }
         let needs = command.since();
-        if needs > self.format {
+        if needs > self.format.max(Format::OLDEST_LIVE) {
             return Err(Rejection::FormatNotRaised { needs, format: self.format });
         }
         Ok(())
@@ -269,7 +189,6 @@ mod tests {
     use crate::samples::{admission, genesis};
     use crate::state::FactOrText;
     use crate::state::actor::Actor;
-    use std::sync::Arc;
 
     #[test]
     fn formats_that_were_never_released_are_refused_by_name() {
@@ -297,22 +216,15 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_never_raised_to_a_format_that_was_never_released() {
-        let mut state = ClusterState { format: Format::FIRST, ..genesis() };
-        for (reads, next) in [(1, None), (2, None), (10, None), (11, Some(11)), (12, Some(12))] {
-            state.nodes.values_mut().for_each(|node| Arc::make_mut(node).reads = Format(reads));
-            assert_eq!(state.next_format(), next.map(Format), "the only node reads {reads}");
-        }
-    }
-
-    #[test]
     fn a_command_waits_until_every_node_reads_its_format() {
         let mut state = genesis();
-        let command = Command::RemoveNode { node: admission(1).id, unavailable: None };
+        let https = "accept_terms = true, profile = 'classic'";
+        let text = format!("name = 'shop'\nproxy = {{ domains = ['a.org'], https = {{ {https} }} }}");
+        let command = Command::ApplyApp { spec: crate::spec::parse(&text).unwrap() };
         assert_eq!(state.refuse_newer(&command), Ok(()));
-        state.format = Format(0);
+        state.format = Format::OLDEST_LIVE;
         let refused = state.refuse_newer(&command).unwrap_err();
-        assert_eq!(refused, Rejection::FormatNotRaised { needs: Format::FIRST, format: Format(0) });
+        assert_eq!(refused, Rejection::FormatNotRaised { needs: Format::OF_0_7, format: state.format });
         assert!(crate::chain(&refused).contains("`relupctl cluster raise-format`"), "{refused}");
     }
 

@@ -1,6 +1,5 @@
 //! What the gates found on an upgraded node. This summary is all of its signals that the state holds. Since format 12.
 
-use crate::format::{Change, Format};
 use crate::spec::gates::{Signal, Threshold};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -43,17 +42,6 @@ impl Finding {
             Self::NoCollector { .. } | Self::NoTelemetry => "collector",
             Self::TooFewRequests { .. } => "min_requests",
             Self::Unconnected { .. } => "peers",
-        }
-    }
-
-    /// The first format that can store it.
-    #[must_use]
-    pub const fn since(&self) -> Format {
-        match self {
-            Self::NewCrash(NewCrash { long_lived: Some(_), .. })
-            | Self::Rate(WorseRate { outage: Some(_), .. }) => Change::Outages.since(),
-            Self::Unconnected { .. } => Change::Peers.since(),
-            _ => Change::Gates.since(),
         }
     }
 

@@ -49,7 +49,7 @@ pub struct Rollout {
     /// Failing nodes go first, and `already_unhealthy` does not apply. Since format 13.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failing_first: bool,
-    /// It started with the rules of [`Change::Peers`](crate::format::Change::Peers). Since format 15.
+    /// It watches the nodes that it has not changed. Since format 15.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub watches_peers: bool,
 }

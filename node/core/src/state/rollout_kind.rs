@@ -5,7 +5,7 @@ use super::purpose::Purpose;
 use super::rollout::{Because, Plan, PlanStep};
 use crate::checks::CheckId;
 use crate::driver::Check;
-use crate::format::{Change, FactOrText, Format};
+use crate::format::FactOrText;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RolloutKind {
@@ -51,11 +51,12 @@ impl RolloutKind {
         }
     }
 
-    /// An app that an operator has stopped is down, but not failing.
+    /// Whether this rollout upgrades the app's failing nodes first. An app that an operator has stopped is down, but not
+    /// failing.
     #[must_use]
-    pub fn puts_failing_first(self, app: &App, format: Format) -> bool {
+    pub fn puts_failing_first(self, app: &App) -> bool {
         let is_open = self != Self::Planned && app.spec.upgrade.chosen_for_unhealthy().is_none();
-        format.has(Change::FailingFirst) && app.running && (self.is_remedy() || is_open)
+        app.running && (self.is_remedy() || is_open)
     }
 }
 

@@ -1,9 +1,8 @@
 //! Text about nodes that are failing or unreachable before a rollout. The way out depends on the command that started
-//! the rollout, on the spec and on the cluster's format.
+//! the rollout, and on the spec.
 
 use super::names::Names as _;
 use crate::driver::Method;
-use crate::format::Change;
 use crate::ids::NodeId;
 use crate::state::ClusterState;
 use crate::state::failing::Failing;
@@ -20,16 +19,15 @@ pub const fn failing(how: Failing) -> &'static str {
 }
 
 /// Whether the rollout's command has `--skip-node`, and another node would be left.
-fn can_skip(rollout: &Rollout, state: &ClusterState) -> bool {
+fn can_skip(rollout: &Rollout) -> bool {
     let taking_part = rollout.nodes.values().filter(|node| !matches!(node.step, Step::Skipped { .. }));
     matches!(rollout.plan.kind(), RolloutKind::Deploy | RolloutKind::Restart | RolloutKind::Rollback)
-        && state.format.has(Change::SkippedNodes)
         && taking_part.count() > 1
 }
 
 pub(super) fn unreachable_remedy(node: Option<NodeId>, rollout: &Rollout, state: &ClusterState) -> String {
     let node = node.map_or_else(|| "NODE".to_owned(), |node| state.of(node));
-    if can_skip(rollout, state) {
+    if can_skip(rollout) {
         format!("restore the node, or run the same command with `--skip-node {node}`")
     } else if rollout.nodes.len() > 1 {
         format!(
@@ -48,12 +46,8 @@ pub(super) fn unhealthy_remedy(rollout: &Rollout, state: &ClusterState) -> Strin
     let count = format!("set `already_unhealthy = \"count\"` and `max_unavailable = {nodes}` in [upgrade]");
     if rollout.spec.upgrade.chosen_for_unhealthy().is_some() || rollout.plan.kind() == RolloutKind::CatchUp {
         format!("to upgrade unhealthy nodes too, {count}")
-    } else if state.format.has(Change::FailingFirst) {
-        format!("use `relupctl deploy`, which upgrades failing nodes first, or {count}")
     } else {
-        format!(
-            "run `relupctl cluster raise-format`, after which a deploy upgrades failing nodes first, or {count}"
-        )
+        format!("use `relupctl deploy`, which upgrades failing nodes first, or {count}")
     }
 }
 
@@ -72,7 +66,7 @@ pub fn still_failing(rollout: &Rollout, state: &ClusterState) -> Option<(NodeId,
     if progress.method == Method::Hot && rollout.plan.kind() == RolloutKind::Deploy {
         remedy += "; if the fix needs a new VM, deploy with `--restart`";
     }
-    if can_skip(rollout, state) {
+    if can_skip(rollout) {
         remedy += &format!("; to leave this node out, run the same command with `--skip-node {name}`");
     }
     Some((*node, problem, remedy))

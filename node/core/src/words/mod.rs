@@ -6,7 +6,6 @@ mod controls;
 mod event;
 mod failure;
 mod finding;
-mod format_1;
 mod incident;
 pub(crate) mod names;
 mod observed;

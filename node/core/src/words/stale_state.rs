@@ -1,8 +1,7 @@
 //! Says how to try a release by restart after its hot upgrade has failed. That depends on the command that started the
-//! rollout, on how the rollout ended and on the cluster's format.
+//! rollout, and on how the rollout ended.
 
 use super::names::Names as _;
-use crate::format::Change;
 use crate::ids::NodeId;
 use crate::rollout::stale_state::{failed_in_after_load, suspect};
 use crate::state::ClusterState;
@@ -36,7 +35,7 @@ fn steps_to_restart(rollout: &Rollout, state: &ClusterState) -> Option<Vec<Strin
     } else if matches!(rollout.phase, Phase::NeedsOperator { .. }) {
         steps.push("get every node back to its previous release".to_owned());
     }
-    let lifts_it = kind == RolloutKind::Deploy && state.format.has(Change::Retries);
+    let lifts_it = kind == RolloutKind::Deploy;
     if state.quarantine.contains_key(&to.manifest) && !lifts_it {
         steps.push(format!("run `relupctl quarantine lift {}`", to.manifest.short()));
     }
@@ -56,7 +55,7 @@ fn steps_to_restart(rollout: &Rollout, state: &ClusterState) -> Option<Vec<Strin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::{FactOrText, Format};
+    use crate::format::FactOrText;
     use crate::samples::{cluster_with, node, release, rollout, spec};
     use crate::state::Quarantine;
     use crate::state::purpose::Purpose;
@@ -71,7 +70,6 @@ mod tests {
         let proposal = Proposal { spec: spec(), method: None, lifts: None };
         Arc::make_mut(&mut failed.plan).proposal = Some(Arc::new(proposal));
         let (mut state, to) = (cluster_with(failed.clone()), release("2.0.0"));
-        state.format = Format::NEWEST;
         let quarantine = Quarantine {
             name: to.name,
             version: to.version,
@@ -89,15 +87,8 @@ mod tests {
     const LIFT: &str = "run `relupctl quarantine lift DIGEST`";
 
     #[test]
-    fn a_deploy_lifts_the_quarantine_itself_from_format_13() {
+    fn a_deploy_lifts_the_quarantine_itself() {
         assert_eq!(steps(|_, _| {}).unwrap(), DEPLOY);
-        let earlier = steps(|state, _| state.format = Format::OF_0_3);
-        assert_eq!(earlier.unwrap(), format!("{LIFT}, then {DEPLOY}"));
-        let after_a_gate = steps(|state, _| {
-            state.format = Format::OF_0_3;
-            state.quarantine.clear();
-        });
-        assert_eq!(after_a_gate.unwrap(), DEPLOY);
     }
 
     #[test]

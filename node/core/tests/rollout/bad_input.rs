@@ -276,10 +276,10 @@ fn a_format_is_raised_once_every_node_reads_it_and_keeps_older_daemons_out() {
         world.apply(Command::RaiseFormat { to: newer }),
         Err(Rejection::FormatRaised { format }) if format == newer
     ));
-    let older = world.apply(describe(&world, 2, Format::FIRST));
+    let older = world.apply(describe(&world, 2, Format::NEWEST));
     assert_matches!(older, Err(Rejection::DaemonTooOld { .. }));
     // An older daemon must not misread what is written from now on.
-    let error = relupd_core::chain(&ClusterState::decode(&world.state.encode(), Format::FIRST).unwrap_err());
+    let error = relupd_core::chain(&ClusterState::decode(&world.state.encode(), Format::NEWEST).unwrap_err());
     assert!(error.contains("install the newer relupd"), "{error}");
 }
 

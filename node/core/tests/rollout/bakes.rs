@@ -81,10 +81,3 @@ fn a_rollout_reports_the_bake_of_the_node_that_it_waits_for() {
         assert!(waiting.iter().any(is_shown), "{waiting:?}");
     }
 }
-
-#[test]
-fn the_key_waits_for_format_13() {
-    let mut world = World::in_format(Format::OF_0_3, 1, spec());
-    let refusal = Rejection::FormatNotRaised { needs: Format::OF_0_4, format: Format::OF_0_3 };
-    assert_eq!(world.apply(Command::ApplyApp { spec: with_canary(1) }).map(drop), Err(refusal));
-}

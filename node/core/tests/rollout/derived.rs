@@ -53,42 +53,22 @@ fn a_pair_has_one_relup_which_goes_with_either_release() {
 }
 
 #[test]
-fn derived_relups_and_their_spec_keys_wait_for_format_12() {
-    let mut world = World::in_format(Format::OF_0_2, 1, spec());
-    let refused = Err(Rejection::FormatNotRaised { needs: Format::OF_0_3, format: Format::OF_0_2 });
-    assert_eq!(derive(&mut world, "0.1.0", "0.2.0", "a"), refused);
-    let (mut safe, mut restarting) = (spec(), spec());
-    safe.upgrade.hot.safe_modules.insert("shop_cart".to_owned());
-    restarting.upgrade.hot.restart_children.insert("shop_cart".to_owned());
-    for spec in [safe, restarting] {
-        assert_eq!(world.apply(Command::ApplyApp { spec }), refused);
+fn a_pair_that_failed_hot_is_planned_as_a_restart() {
+    let mut world = World::with_releases(Format::NEWEST, spec(), &[Some(version("0.1.0"))]);
+    for next in ["1.0", "2.0"] {
+        world.push(next, &[]);
+        derive(&mut world, "0.1.0", next, next).unwrap();
     }
-}
-
-#[test]
-fn a_pair_that_failed_hot_is_planned_as_a_restart_from_format_14() {
-    for (format, expected) in [(Format::OF_0_4, Method::Hot), (Format::OF_0_5, Method::Restart)] {
-        let mut world = World::with_releases(format, spec(), &[Some(version("0.1.0"))]);
-        for next in ["1.0", "2.0"] {
-            world.push(next, &[]);
-            derive(&mut world, "0.1.0", next, next).unwrap();
-        }
-        let rollout = world.start("1.0");
-        world.run_until(rollout, |rollout| matches!(rollout.nodes[&node(1)].step, Step::Upgrading { .. }));
-        let Step::Upgrading { generation, .. } = *world.step_of(rollout, 1) else { unreachable!() };
-        let failure = Failure::Health { check: "ready".to_owned(), reason: "500".to_owned() };
-        world
-            .apply(Command::Report {
-                node: node(1),
-                app: app(),
-                generation,
-                report: Report::Failed { failure },
-            })
-            .unwrap();
-        world.run(rollout);
-        world.observe_all();
-        world.state.quarantine.clear();
-        assert_eq!(planned(&mut world, "1.0"), [expected]);
-        assert_eq!(planned(&mut world, "2.0"), [Method::Hot]);
-    }
+    let rollout = world.start("1.0");
+    world.run_until(rollout, |rollout| matches!(rollout.nodes[&node(1)].step, Step::Upgrading { .. }));
+    let Step::Upgrading { generation, .. } = *world.step_of(rollout, 1) else { unreachable!() };
+    let failure = Failure::Health { check: "ready".to_owned(), reason: "500".to_owned() };
+    world
+        .apply(Command::Report { node: node(1), app: app(), generation, report: Report::Failed { failure } })
+        .unwrap();
+    world.run(rollout);
+    world.observe_all();
+    world.state.quarantine.clear();
+    assert_eq!(planned(&mut world, "1.0"), [Method::Restart]);
+    assert_eq!(planned(&mut world, "2.0"), [Method::Hot]);
 }

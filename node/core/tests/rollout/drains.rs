@@ -98,16 +98,6 @@ fn a_drain_ends_at_its_own_time_only() {
 }
 
 #[test]
-fn a_cluster_of_an_earlier_format_drains_nothing() {
-    let mut world = World::settled(1, spec());
-    world.state.format = Format::FIRST;
-    assert_eq!(
-        drain(&mut world, 1, false),
-        Err(Rejection::FormatNotRaised { needs: Format::OF_0_2, format: Format::FIRST })
-    );
-}
-
-#[test]
 fn of_two_drains_or_removals_that_passed_the_quorum_check_together_the_second_is_rejected() {
     let drain = |number, unavailable| Command::DrainNode {
         node: node(number),
@@ -125,5 +115,4 @@ fn of_two_drains_or_removals_that_passed_the_quorum_check_together_the_second_is
         assert_eq!(world.state.unavailable(), [node(2)].into());
         world.apply(command(second, 3, Some(world.state.unavailable()))).unwrap();
     }
-    assert_eq!(remove(2, Some([].into())).since(), Format::OF_0_3);
 }

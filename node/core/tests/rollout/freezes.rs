@@ -37,16 +37,6 @@ fn a_freeze_stops_only_new_rollouts_and_its_override_is_recorded() {
 }
 
 #[test]
-fn nothing_of_this_is_written_before_format_12() {
-    let mut world = World::in_format(Format::OF_0_2, 1, spec());
-    let mut windowed = spec();
-    windowed.upgrade.window = vec!["Mon 09:00-10:00 UTC".parse().unwrap()].into();
-    for command in [freeze(Some("sale")), webhook("a", &[], &[]), Command::ApplyApp { spec: windowed }] {
-        assert!(matches!(world.apply(command), Err(Rejection::FormatNotRaised { .. })));
-    }
-}
-
-#[test]
 fn a_message_keeps_its_id_and_its_events_until_it_is_accepted() {
     let mut world = World::settled(2, spec());
     for command in [

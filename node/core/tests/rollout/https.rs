@@ -90,12 +90,10 @@ impl Shop {
 }
 
 #[test]
-fn nothing_is_ordered_before_the_first_deploy_or_in_an_older_format() {
+fn nothing_is_ordered_before_the_first_deploy() {
     let mut shop = Shop(World::empty(1, spec(CA)));
     shop.change(HttpsChange::CreateAccount { thumbprint: "t".to_owned(), key: sealed() }).unwrap();
     assert_eq!(shop.duties(0), []);
-    let mut older = Shop(World::in_format(Format::OF_0_3, 1, super::world::spec()));
-    assert!(matches!(older.change(HttpsChange::RemoveOwn), Err(Rejection::FormatNotRaised { .. })));
 }
 
 #[test]

@@ -45,13 +45,6 @@ fn cluster(applied: AppSpec) -> World {
 }
 
 #[test]
-fn labels_wait_for_format_13() {
-    let mut world = World::in_format(Format::OF_0_3, 1, spec());
-    let refusal = Rejection::FormatNotRaised { needs: Format::OF_0_4, format: Format::OF_0_3 };
-    assert_eq!(set(&mut world, 1, "role", Some("web")), Err(refusal));
-}
-
-#[test]
 fn changes_override_the_file_after_a_rename_a_snapshot_and_a_restart() {
     let mut world = cluster(web());
     set(&mut world, 3, "role", Some("cache")).unwrap();

@@ -119,31 +119,3 @@ fn a_rollout_keeps_what_a_node_was_judged_by() {
     world.apply(note(rollout, Notes { observed, ..Notes::default() })).unwrap();
     assert_eq!(world.rollout(rollout).nodes[&node(1)].notes.observed, observed);
 }
-
-#[test]
-fn nothing_of_this_is_written_before_format_13() {
-    let mut world = World::with_releases(Format::OF_0_3, spec(), &[Some(version("0.1.0"))]);
-    assert!(!world.state.lacks_late_crash(node(1), &app(), &crash("0.1.0", "a")));
-    let findings = |long_lived| {
-        let finding = Finding::NewCrash(NewCrash {
-            signature: "KeyError".to_owned(),
-            is_changed: true,
-            count: 6,
-            long_lived,
-            within: Duration::ZERO,
-            peers: Vec::new(),
-            caveat: None,
-        });
-        let report = Report::Failed { failure: Failure::Gate { finding: Box::new(finding.clone()) } };
-        [
-            Command::Report { node: node(1), app: app(), generation: Generation(1), report },
-            note(RolloutId(1), Notes { warnings: vec![finding], ..Notes::default() }),
-        ]
-    };
-    assert_eq!(findings(None).map(|command| command.since()), [Format::OF_0_3; 2]);
-    let judged = note(RolloutId(1), Notes { observed: Some(Observed::default()), ..Notes::default() });
-    let others = [report(1, "0.1.0", "a"), webhook(), world.state.fenced(webhook()), judged];
-    for command in findings(Some(6)).into_iter().chain(others) {
-        assert!(matches!(world.apply(command), Err(Rejection::FormatNotRaised { .. })));
-    }
-}

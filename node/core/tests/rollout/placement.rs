@@ -3,7 +3,8 @@
 use super::applying::instance;
 use super::settings::{complete, draft, raise_format, start};
 use super::world::{
-    AppSpec, Misbehaviour, Unreachable, World, admission, app, node, observation, revision, spec, version,
+    AppSpec, FORMAT_1, Misbehaviour, Unreachable, World, admission, app, node, observation, revision, spec,
+    version,
 };
 use relupd_core::agent::action::{Action, Attempt, Effect, RootPolicy};
 use relupd_core::agent::core::{Core, Snapshot};
@@ -143,26 +144,6 @@ fn a_plan_that_only_removes_the_app_commits_no_other_version() {
     assert!(matches!(planned, Err(Rejection::NothingToDo { .. })), "no node would run it: {planned:?}");
 }
 
-/// Daemons of those formats do not place apps when a rollout ends, and all replicas have to agree.
-#[test]
-fn before_format_6_the_end_of_a_rollout_places_nothing() {
-    let mut placed = AppSpec { placement: labels("web"), ..spec() };
-    placed.upgrade.unreachable = Unreachable::Skip;
-    let deadline = placed.upgrade.progress_deadline;
-    let mut world = World::with_releases(Format::FIRST, spec(), &[Some(version("0.1.0")), None]);
-    world.observe_all();
-    label(&mut world, 1, "web");
-    label(&mut world, 2, "web");
-    world.apply(Command::ApplyApp { spec: placed }).unwrap();
-    let rollout = world.start("0.2.0");
-    world.silence.insert(node(2), deadline);
-    world.stalled.insert(node(2), deadline);
-    label(&mut world, 2, "db");
-    world.run(rollout);
-    assert_eq!(world.rollout(rollout).phase, Phase::Completed);
-    assert!(shop(&world).instances.contains_key(&node(2)), "it stays until labels are reported again");
-}
-
 #[test]
 fn a_removed_app_ends_on_each_node_and_is_forgotten() {
     for (removal, root) in [(Removal::KeepFiles, RootPolicy::Kept), (Removal::Purge, RootPolicy::Purged)] {
@@ -255,7 +236,7 @@ fn an_app_gets_another_name_while_it_is_stopped() {
 
 /// shop and staging have shared a root since format 1.
 fn sharing(staging: &AppName) -> World {
-    let mut world = World::with_releases(Format::FIRST, spec(), &[Some(version("0.1.0"))]);
+    let mut world = World::with_releases(FORMAT_1, spec(), &[Some(version("0.1.0"))]);
     world.observe_all();
     world.apply(Command::ApplyApp { spec: copy(staging) }).unwrap();
     raise_format(&mut world, Format::NEWEST);

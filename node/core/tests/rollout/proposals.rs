@@ -77,32 +77,16 @@ fn a_new_app_takes_over_the_secrets_that_were_set_before_it() {
 }
 
 #[test]
-fn all_of_this_waits_for_format_12() {
-    let mut world = World::in_format(Format::OF_0_2, 1, spec());
-    let refused = Rejection::FormatNotRaised { needs: Format::OF_0_3, format: Format::OF_0_2 };
-    assert_eq!(propose(&mut world, &spec(), None), Err(refused.clone()));
-    assert_eq!(
-        world.apply(Command::ApplyApp { spec: AppSpec { root: String::new(), ..second() } }),
-        Err(refused)
-    );
-    assert_eq!(world.apply(set_secret()), Err(Rejection::NoSuchApp(second().name)));
-}
-
-#[test]
-fn a_quarantine_is_lifted_when_the_plan_starts_and_not_before_format_13() {
-    let retry = |format| {
-        let mut world = World::in_format(format, 1, spec());
-        let first = world.start("0.1.0");
-        world.run(first);
-        world.misbehave.insert((node(1), "upgrade"), Misbehaviour::Fails);
-        let failing = world.start("0.2.0");
-        world.run(failing);
-        assert!(matches!(propose(&mut world, &spec(), None), Err(Rejection::Quarantined { .. })));
-        let lifts = Some(release("0.2.0").manifest);
-        (save(&mut world, Proposal { spec: spec(), method: None, lifts }), world)
-    };
-    assert!(matches!(retry(Format::OF_0_3).0, Err(Rejection::FormatNotRaised { .. })));
-    let (plan, mut world) = retry(Format::OF_0_4);
+fn a_quarantine_is_lifted_when_the_plan_starts() {
+    let mut world = World::empty(1, spec());
+    let first = world.start("0.1.0");
+    world.run(first);
+    world.misbehave.insert((node(1), "upgrade"), Misbehaviour::Fails);
+    let failing = world.start("0.2.0");
+    world.run(failing);
+    assert!(matches!(propose(&mut world, &spec(), None), Err(Rejection::Quarantined { .. })));
+    let lifts = Some(release("0.2.0").manifest);
+    let plan = save(&mut world, Proposal { spec: spec(), method: None, lifts });
     assert_eq!(world.state.quarantine.len(), 1);
     world.start_plan(plan.unwrap()).unwrap();
     assert!(world.state.quarantine.is_empty());

@@ -139,12 +139,8 @@ fn maintenance_is_recorded_once_and_stops_no_rollout() {
 }
 
 #[test]
-fn maintenance_needs_the_proxy_and_both_need_format_13() {
+fn maintenance_needs_the_proxy() {
     let mut world = World::settled(1, spec());
     assert_eq!(world.apply(maintenance(true)), Err(Rejection::NotBehindProxy(app())));
     world.apply(maintenance(false)).unwrap();
-    let mut world = World::in_format(Format::OF_0_3, 1, spec());
-    for command in [maintenance(true), Command::ApplyApp { spec: spec_of("shop", SHOP) }] {
-        assert!(matches!(world.apply(command), Err(Rejection::FormatNotRaised { .. })));
-    }
 }

@@ -47,13 +47,13 @@ fn replay(compressed: &[u8], format: Format) -> Replayed {
 
 #[test]
 fn in_format_1_the_state_is_that_of_0_1_0() {
-    assert_eq!(replay(include_bytes!("format-1.log.gz"), Format::FIRST).logs, 80);
+    assert_eq!(replay(include_bytes!("format-1.log.gz"), Format(1)).logs, 80);
 }
 
 /// Recorded from this crate's tests and from ten seeds of the simulator. Some of the logs begin in format 1.
 #[test]
 fn in_format_11_the_state_is_that_of_0_2_0() {
-    let replayed = replay(include_bytes!("format-11.log.gz"), Format::OF_0_2);
+    let replayed = replay(include_bytes!("format-11.log.gz"), Format(11));
     assert_eq!(replayed.logs, 389);
     assert_eq!(replayed.commands.len(), 40, "0.2.0 has 40 commands: {:?}", replayed.commands);
 }
@@ -61,7 +61,7 @@ fn in_format_11_the_state_is_that_of_0_2_0() {
 /// Recorded from this crate's tests and from twelve seeds of the simulator. Some of the logs begin in an earlier format.
 #[test]
 fn in_format_12_the_state_is_that_of_0_3_0() {
-    let replayed = replay(include_bytes!("format-12.log.gz"), Format::OF_0_3);
+    let replayed = replay(include_bytes!("format-12.log.gz"), Format(12));
     assert_eq!(replayed.logs, 298);
     assert_eq!(replayed.commands.len(), 49, "0.3.0 has 49 commands: {:?}", replayed.commands);
 }
@@ -69,7 +69,7 @@ fn in_format_12_the_state_is_that_of_0_3_0() {
 /// Recorded from this crate's tests and from nine seeds of the simulator. Some of the logs begin in an earlier format.
 #[test]
 fn in_format_13_the_state_is_that_of_0_4_0() {
-    let replayed = replay(include_bytes!("format-13.log.gz"), Format::OF_0_4);
+    let replayed = replay(include_bytes!("format-13.log.gz"), Format(13));
     assert_eq!(replayed.logs, 552);
     assert_eq!(replayed.commands.len(), 53, "0.4.0 has 53 commands: {:?}", replayed.commands);
 }
@@ -77,7 +77,7 @@ fn in_format_13_the_state_is_that_of_0_4_0() {
 /// Recorded from this crate's tests and from ten seeds of the simulator. Some of the logs begin in an earlier format.
 #[test]
 fn in_format_14_the_state_is_that_of_0_5_0() {
-    let replayed = replay(include_bytes!("format-14.log.gz"), Format::OF_0_5);
+    let replayed = replay(include_bytes!("format-14.log.gz"), Format(14));
     assert_eq!(replayed.logs, 631);
     assert_eq!(replayed.commands.len(), 57, "0.5.0 has 57 commands: {:?}", replayed.commands);
 }
@@ -85,7 +85,7 @@ fn in_format_14_the_state_is_that_of_0_5_0() {
 /// Recorded from this crate's tests and from twelve seeds of the simulator. Some of the logs begin in an earlier format.
 #[test]
 fn in_format_15_the_state_is_that_of_0_6_0() {
-    let replayed = replay(include_bytes!("format-15.log.gz"), Format::OF_0_6);
+    let replayed = replay(include_bytes!("format-15.log.gz"), Format(15));
     assert_eq!(replayed.logs, 665);
     assert_eq!(replayed.commands.len(), 60, "0.6.0 has 60 commands: {:?}", replayed.commands);
 }

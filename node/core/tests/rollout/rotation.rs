@@ -100,12 +100,3 @@ fn a_former_voter_keeps_the_key_until_every_voter_has_it() {
     }
     assert_eq!(world.state.to_rekey(node(4), &voters(1)), None, "it may have to take over");
 }
-
-#[test]
-fn an_earlier_format_refuses_a_rotation_and_counts_no_epochs() {
-    let mut world = World::in_format(Format::OF_0_2, 1, spec());
-    let refused = apply(&mut world, KeyCommand::Rotate);
-    assert!(matches!(refused, Err(Rejection::FormatNotRaised { .. })));
-    world.apply(world.state.fenced(Command::SealAuthorityKey { node: node(1), sealed: vec![1] })).unwrap();
-    assert_eq!(world.state.authority.epoch, 0);
-}

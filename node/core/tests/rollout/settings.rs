@@ -2,7 +2,8 @@
 
 use super::applying::instance;
 use super::world::{
-    AppSpec, MethodPolicy, Misbehaviour, World, app, methods, node, observation, revision, spec, version,
+    AppSpec, FORMAT_1, MethodPolicy, Misbehaviour, World, app, methods, node, observation, revision, spec,
+    version,
 };
 use relupd_core::driver::Method;
 use relupd_core::format::{FactOrText, Format};
@@ -129,12 +130,11 @@ fn a_restart_keeps_the_writable_paths_that_were_deployed() {
 
 #[test]
 fn writable_paths_that_were_applied_in_format_12_need_no_restart() {
-    let (mut world, mut spec) = (World::in_format(Format::OF_0_3, 1, spec()), spec());
+    let (mut world, mut spec) = (World::in_format(Format(12), 1, spec()), spec());
     complete(&mut world, &to("0.1.0"));
     spec.paths.writable.insert("uploads".to_owned());
     world.apply(Command::ApplyApp { spec }).unwrap();
-    assert_eq!(draft(&world, &Goal::Settings), nothing_to_do("0.1.0"));
-    raise_format(&mut world, Format::OF_0_4);
+    raise_format(&mut world, Format::OLDEST_LIVE);
     assert_eq!(draft(&world, &Goal::Settings), nothing_to_do("0.1.0"));
     assert_eq!(draft(&world, &to("0.2.0")).unwrap().steps[0].method, Method::Hot);
 }
@@ -278,7 +278,7 @@ fn a_rollback_to_a_selected_revision_undoes_all_later_ones() {
 }
 
 #[test]
-fn a_rollback_can_keep_the_running_settings_from_format_15() {
+fn a_rollback_can_keep_the_running_settings() {
     let mut world = World::settled(2, with_port("80"));
     apply_port(&mut world, "81");
     complete(&mut world, &to("0.2.0"));
@@ -287,9 +287,6 @@ fn a_rollback_can_keep_the_running_settings_from_format_15() {
     apply_port(&mut world, "83");
     let goal = Goal::Earlier { to: None, keeps_settings: true };
 
-    world.state.format = Format::OF_0_5;
-    assert!(matches!(draft(&world, &goal), Err(Rejection::FormatNotRaised { .. })));
-    world.state.format = Format::OF_0_6;
     complete(&mut world, &goal);
     assert_eq!(settled(&world), ["0.1.0 at port 82"; 2]);
     assert_eq!(history(&world), ["0.1.0 at port 80", "0.1.0 at port 82"]);
@@ -365,28 +362,9 @@ fn settings_that_have_changed_on_a_host_are_planned_for_that_host() {
 
 fn in_format_1() -> World {
     let versions = ["0.1.0"; 2].map(|text| Some(version(text)));
-    let mut world = World::with_releases(Format::FIRST, with_port("80"), &versions);
+    let mut world = World::with_releases(FORMAT_1, with_port("80"), &versions);
     world.observe_all();
     world
-}
-
-#[test]
-fn in_format_1_settings_have_no_numbers() {
-    let mut world = in_format_1();
-    apply_port(&mut world, "81");
-    let refused = || Rejection::FormatNotRaised { needs: Format::OF_0_2, format: Format::FIRST };
-    for goal in [Goal::Settings, Goal::Restart { only: None }, Goal::PREVIOUS] {
-        assert_eq!(draft(&world, &goal), Err(refused()), "{goal:?}");
-    }
-    let plan = world.plan("0.2.0").unwrap();
-    assert_eq!(methods(&world, plan), [Method::Hot; 2]);
-    complete(&mut world, &to("0.2.0"));
-    let stored = String::from_utf8_lossy(&world.state.encode()).into_owned();
-    for key in ["settings", "history", "removal", "differs", "leaves", "leaving"] {
-        assert!(!stored.contains(key), "{key}");
-    }
-    let removal = Command::RemoveApp { app: app(), removal: Removal::KeepFiles };
-    assert_eq!(world.apply(removal), Err(refused()));
 }
 
 #[test]

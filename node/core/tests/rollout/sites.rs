@@ -44,7 +44,6 @@ impl Site {
             }
             if let Some(command) = survey.decide(&self.world.state, &self.world.state.apps[&app()], self.now)
             {
-                assert_eq!(command.since(), Format::OF_0_5);
                 // A new leader may repeat what the last one has proposed.
                 self.world.apply_at(self.now, command.clone()).unwrap();
                 self.world.apply_at(self.now, command).unwrap();

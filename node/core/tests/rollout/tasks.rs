@@ -1,7 +1,7 @@
 //! Tasks run during an upgrade to another release, and secrets are kept as long as their revisions.
 
 use super::settings::{complete, draft, raise_format, start};
-use super::world::{AppSpec, World, app, node, spec, version};
+use super::world::{AppSpec, FORMAT_1, World, app, node, spec, version};
 use relupd_core::format::Format;
 use relupd_core::ids::NodeId;
 use relupd_core::rollout::Waiting;
@@ -60,7 +60,7 @@ fn tasks_run_only_when_moving_forward_to_another_release() {
 #[test]
 fn returning_to_a_release_from_before_the_format_was_raised_runs_no_tasks() {
     let running = Some(version("0.2.0"));
-    let mut world = World::with_releases(Format::FIRST, spec(), &[running.clone(), running]);
+    let mut world = World::with_releases(FORMAT_1, spec(), &[running.clone(), running]);
     world.push("0.3.0", &[]);
     let releases = Arc::make_mut(&mut world.state.releases).values_mut().flat_map(BTreeMap::values_mut);
     for (release, seconds) in releases.zip(1..) {

@@ -7,7 +7,7 @@ mod recorder;
 use jiff::Timestamp;
 use recorder::Recorder;
 use relupd_core::driver::{Condition, Method, Observation, Running};
-use relupd_core::format::{Change, Format};
+use relupd_core::format::Format;
 use relupd_core::ids::{
     BootNonce, CommandId, NodeId, PlanId, ReleaseVersion, RolloutId, SettingsId, TokenId,
 };
@@ -26,6 +26,9 @@ use relupd_core::state::{ClusterState, Outcome};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The format of 0.1.0. Tests of a raise start from it, but run no rollout in it.
+pub const FORMAT_1: Format = Format(1);
 
 /// The revision of a world that was settled in the newest format, where the first plan deploys the settings.
 pub fn first_revision(text: &str) -> RevisionId {
@@ -110,7 +113,7 @@ impl World {
             }
         }
         let settings = match versions.first() {
-            Some(Some(first)) if format.has(Change::Revisions) => world.install(first),
+            Some(Some(first)) if format != FORMAT_1 => world.install(first),
             _ => SettingsId::UNNUMBERED,
         };
         let settled =
@@ -172,7 +175,7 @@ impl World {
             id: CommandId::from_parts(0, self.commands),
             actor: Actor::Operator("test".to_owned()),
             at,
-            command: command.written_in(&self.state),
+            command,
         };
         let outcome = match &mut self.recorder {
             Some(recorder) => recorder.apply(&mut self.state, &entry),

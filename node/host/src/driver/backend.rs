@@ -33,7 +33,7 @@ pub struct StagedRelease {
     pub manifest: Digest,
     /// The complete tree, on the release root's file system where possible. Placing moves it.
     pub tree: PathBuf,
-    /// Whether it gets its own directory, as in format 11 and later.
+    /// Whether it gets its own directory. 0.1.0 placed releases in a shared one.
     pub whole: bool,
 }
 
@@ -68,7 +68,7 @@ impl FinishedChecks {
 /// How the app will start after a transition.
 pub struct NextStart<'a> {
     pub transition: &'a Transition,
-    /// `None` in format 1, where settings have no numbers.
+    /// `None` if they do not work on this host.
     pub settings: Option<StartSettings>,
     pub may_overlap: bool,
     /// Slot a's name under TLS distribution, if a plan brings its spec: the host gets its peer list only afterwards.
@@ -321,8 +321,8 @@ pub trait Overlap: Send + Sync {
 
 /// Resolves an app's settings for this host.
 pub trait SettingsSource: Send + Sync {
-    /// Returns `None` in format 1, where settings have no numbers, and an error if they do not work on this host.
-    fn start_settings(&self, settings: SettingsId) -> Result<Option<StartSettings>, DriverError>;
+    /// Returns what the app is started with, or an error if these settings do not work on this host.
+    fn start_settings(&self, settings: SettingsId) -> Result<StartSettings, DriverError>;
 
     /// The `paths.writable` that these settings were deployed with.
     fn writable_paths(&self, _settings: SettingsId) -> BTreeSet<String> {

@@ -133,8 +133,8 @@ impl Driver {
         let settings = self.steps.source.start_settings(transition.to.settings);
         let mut checks = match &settings {
             _ if transition.keeps_vm_as_is() => Vec::new(),
-            Ok(Some(settings)) => self.checks.preflight_with(transition, &settings.environment).await?,
-            Ok(None) | Err(_) => self.checks.preflight(transition).await?,
+            Ok(settings) => self.checks.preflight_with(transition, &settings.environment).await?,
+            Err(_) => self.checks.preflight(transition).await?,
         };
         if transition.changes_settings() {
             relax_for_new_settings(&mut checks);
@@ -144,7 +144,7 @@ impl Driver {
         {
             checks.push(unusable_settings(Message::of(error)));
         }
-        let settings = settings.ok().flatten();
+        let settings = settings.ok();
         if let Some(settings) = &settings {
             checks.extend(self.checks.settings_checks(settings).await);
         }
@@ -175,14 +175,14 @@ impl Driver {
 
     /// Repeats the one check whose result a task can change.
     pub async fn check_configuration(&self, transition: &Transition) -> Result<Option<Check>, DriverError> {
-        let settings = self.steps.source.start_settings(transition.to.settings)?;
+        let settings = Some(self.steps.source.start_settings(transition.to.settings)?);
         let next = NextStart { transition, settings, may_overlap: false, node_name: None };
         self.checks.configuration_check(&next, self.settings_before(transition)).await
     }
 
     fn settings_before(&self, transition: &Transition) -> Option<StartSettings> {
         let settings = self.steps.source.start_settings(transition.from.as_ref()?.settings);
-        settings.ok_or_debug("cannot determine the settings before the upgrade")?
+        settings.ok_or_debug("cannot determine the settings before the upgrade")
     }
 
     pub async fn verify(&self, transition: &Transition) -> Result<Option<Measured>, DriverError> {

@@ -45,11 +45,11 @@ impl Steps {
 
     pub async fn observe(&self) -> Result<Observation, DriverError> {
         // The pointers are read first: a step that ends in between then looks unfinished, and is observed again.
-        let pointers = self.pointers().await?;
+        let pointers = self.settings.pointers().await?;
         let old_instance = self.old_instance().await?.map(Box::new);
         let Observation { permanent, mut running, condition, .. } = self.process.observe().await?;
         if let Running::Up { version: revision, .. } = &mut running {
-            *revision = pointers.running(&revision.version, self.started_with().await?);
+            *revision = pointers.running(&revision.version, self.process.started_with().await?);
         }
         let permanent = permanent.map(|permanent| pointers.revision(&permanent.version));
         let condition = pointers.condition(permanent.as_ref(), &running, condition);
@@ -76,7 +76,7 @@ impl Steps {
         }
         if *method == Method::Hot {
             if let Some(from) = from.as_ref().filter(|from| from.settings != to.settings) {
-                let mut pointers = self.pointers().await?;
+                let mut pointers = self.settings.pointers().await?;
                 pointers.started_as.insert(to.settings, pointers.start_of(from.settings));
                 self.settings.write_pointers(&pointers).await?;
             }
@@ -180,8 +180,8 @@ impl Steps {
             return self.write_trial(None).await;
         };
         if strategy == RollbackStrategy::KeepInstance {
-            let mut pointers = self.pointers().await?.with_permanent(from);
-            pointers.started_as.insert(from.settings, self.started_with().await?);
+            let mut pointers = self.settings.pointers().await?.with_permanent(from);
+            pointers.started_as.insert(from.settings, self.process.started_with().await?);
             self.settings.write_pointers(&pointers).await?;
             return self.write_trial(None).await;
         }
@@ -227,14 +227,14 @@ impl Steps {
 
     /// Repairs the host so that it has the decided revision, or else the permanent one.
     pub async fn repair(&self, decided: Option<&Revision>) -> Result<(), DriverError> {
-        let (found, pointers) = (self.observe().await?, self.pointers().await?);
+        let (found, pointers) = (self.observe().await?, self.settings.pointers().await?);
         let revision = decided.or(found.permanent.as_ref());
         // A version must never run with the settings of another, even briefly.
         let started_with = match &found.running {
             Running::Down => None,
             Running::Up { version, .. } => Some(version.settings),
             // The VM may still know its settings. One that does not respond is restarted anyway.
-            Running::Unknown { .. } => self.started_with().await.ok(),
+            Running::Unknown { .. } => self.process.started_with().await.ok(),
         };
         let restarts = started_with.zip(revision).is_some_and(|(started, revision)| {
             pointers.start_of(started) != pointers.start_of(revision.settings)
@@ -331,10 +331,8 @@ impl Steps {
     pub async fn changed_variables(&self) -> Result<BTreeSet<String>, DriverError> {
         let observed = self.observe().await?;
         let Some(running) = observed.revision() else { return Ok(BTreeSet::new()) };
-        match self.start_settings(running.settings, self.process.started_with().await?)? {
-            Some(settings) => self.settings.changed_variables(&settings).await,
-            None => Ok(BTreeSet::new()),
-        }
+        let settings = self.start_settings(running.settings, self.process.started_with().await?)?;
+        self.settings.changed_variables(&settings).await
     }
 
     async fn old_instance(&self) -> Result<Option<OldInstance>, DriverError> {
@@ -358,26 +356,10 @@ impl Steps {
         self.expect_running(revision).await
     }
 
-    fn has_numbered_settings(&self) -> bool {
-        !matches!(self.source.start_settings(SettingsId::UNNUMBERED), Ok(None))
-    }
-
-    /// Format 1 ignores the file, which a newer cluster may have left on this host.
-    async fn pointers(&self) -> Result<Pointers, DriverError> {
-        if self.has_numbered_settings() { self.settings.pointers().await } else { Ok(Pointers::default()) }
-    }
-
-    async fn started_with(&self) -> Result<SettingsId, DriverError> {
-        if self.has_numbered_settings() {
-            self.process.started_with().await
-        } else {
-            Ok(SettingsId::UNNUMBERED)
-        }
-    }
-
-    /// Writes even unchanged pointers, because an earlier write may not have reached the disk. Format 1 has no file.
+    /// Makes the version boot with these settings. Writes even unchanged pointers, because an earlier write may not have
+    /// reached the disk. Settings without a number need no file.
     async fn point_at(&self, revision: &Revision) -> Result<(), DriverError> {
-        let pointers = self.pointers().await?;
+        let pointers = self.settings.pointers().await?;
         let pointing = pointers.with_permanent(revision);
         if pointing == pointers && pointing.permanent.is_empty() {
             return Ok(());
@@ -385,17 +367,16 @@ impl Steps {
         self.settings.write_pointers(&pointing).await
     }
 
-    /// A trial needs no file if its version boots with the same settings anyway, as always in format 1.
+    /// Records or ends a trial. It needs no file if its version boots with the same settings anyway.
     async fn write_trial(&self, trial: Option<&Revision>) -> Result<(), DriverError> {
-        let pointers = self.pointers().await?;
+        let pointers = self.settings.pointers().await?;
         let trial = trial.filter(|trial| pointers.boots_with(&trial.version) != trial.settings);
         if pointers.trial.as_ref() == trial { Ok(()) } else { self.settings.write_trial(trial).await }
     }
 
     async fn prepare(&self, settings: SettingsId) -> Result<(), DriverError> {
-        let start_as = self.pointers().await?.start_of(settings);
-        let Some(settings) = self.start_settings(settings, start_as)? else { return Ok(()) };
-        self.settings.prepare(settings, &*self.process).await
+        let start_as = self.settings.pointers().await?.start_of(settings);
+        self.settings.prepare(self.start_settings(settings, start_as)?, &*self.process).await
     }
 
     /// What a VM is started with to run these settings. After a hot upgrade it keeps the number `start_as`, and the
@@ -404,12 +385,11 @@ impl Steps {
         &self,
         settings: SettingsId,
         start_as: SettingsId,
-    ) -> Result<Option<StartSettings>, DriverError> {
-        let Some(next) = self.source.start_settings(settings)? else { return Ok(None) };
-        let first =
-            (start_as != settings).then(|| self.source.start_settings(start_as).ok().flatten()).flatten();
+    ) -> Result<StartSettings, DriverError> {
+        let next = self.source.start_settings(settings)?;
+        let first = (start_as != settings).then(|| self.source.start_settings(start_as).ok()).flatten();
         // The cluster forgets settings that differ only in their health checks. Their time is the same.
         let host = first.map(|first| first.host).filter(|host| host.since != Timestamp::UNIX_EPOCH);
-        Ok(Some(StartSettings { id: start_as, host: host.unwrap_or(next.host), ..next }))
+        Ok(StartSettings { id: start_as, host: host.unwrap_or(next.host), ..next })
     }
 }

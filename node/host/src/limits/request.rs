@@ -2,7 +2,6 @@
 
 use super::memory;
 use crate::traffic::redirect::permit;
-use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::spec::MemoryMax;
 use relupd_core::state::ClusterState;
@@ -23,9 +22,6 @@ pub struct Limits {
 impl Limits {
     #[must_use]
     pub fn of(state: &ClusterState, name: &AppName, node: NodeId) -> Self {
-        if !state.format.has(Change::Limits) {
-            return Self::default();
-        }
         let Some(app) = state.apps.get(name) else { return Self::default() };
         // A stopped app may have been succeeded by one with the same ports.
         let neighbors =

@@ -115,7 +115,7 @@ impl Context<'_> {
         let millis = u64::try_from(self.wall_ms).unwrap_or_default();
         let id = CommandId::from_parts(millis, random);
         let state = self.member.view();
-        let entry = Entry { id, actor, at: self.wall(), command: command.written_in(&state) };
+        let entry = Entry { id, actor, at: self.wall(), command };
         self.calls.propose(caller, id, entry.encode(state.format).into(), self.now, PROPOSE_TIMEOUT)
     }
 

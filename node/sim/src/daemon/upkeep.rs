@@ -6,7 +6,6 @@ use super::context::Context;
 use super::output::CallId;
 use crate::machine::SimMember;
 use jiff::Timestamp;
-use relupd_core::format::Change;
 use relupd_core::ids::{CommandId, NodeId, RaftId};
 use relupd_core::notify::alerts::{self, HostReport};
 use relupd_core::notify::debounce::Debounce;
@@ -61,9 +60,12 @@ impl UpkeepLoop {
             let duty = state.duties(me, leader, voters, now).next()?;
             Some(state.fenced(carry_out(&duty, state, me, leader, voters, now)?))
         };
-        if let Some(command) = own_need(state, me, &status).or_else(for_others) {
+        if let Some(raise) = state.automatic_raise() {
+            self.call = Some(context.propose_as(Caller::Upkeep, Actor::Local { node: me, uid: 0 }, raise));
+        } else if let Some(command) = own_need(state, me, &status).or_else(for_others) {
             self.call = Some(context.propose(Caller::Upkeep, command));
         } else if leader == Some(me)
+            && state.is_live()
             && !state.webhooks.is_empty()
             && let Some(command) = self.notify(state, &status, context)
         {
@@ -110,9 +112,6 @@ impl UpkeepLoop {
 
 /// The visitors of a simulated site get errors for as long as one of its instances is unhealthy.
 fn judge_sites(state: &ClusterState, context: &Context<'_>) -> Option<Command> {
-    if !state.format.has(Change::SiteFailures) {
-        return None;
-    }
     state.apps.values().find_map(|app| {
         let mut survey = SiteSurvey::default();
         for (node, instance) in &app.instances {
@@ -126,7 +125,7 @@ fn judge_sites(state: &ClusterState, context: &Context<'_>) -> Option<Command> {
 
 /// A new sealing key, a new certificate, or the confirmation of a rotation's step.
 fn own_need(state: &ClusterState, node: NodeId, status: &MemberStatus) -> Option<Command> {
-    let record = state.present(node).ok().filter(|_| state.format.has(Change::Rotation))?;
+    let record = state.present(node).ok().filter(|_| state.is_live())?;
     let keys = |command| Some(Command::Keys(Box::new(command)));
     if status.membership.outgoing.is_empty()
         && let Some(sealed) = state.to_rekey(node, &status.membership.voters)

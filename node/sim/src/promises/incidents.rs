@@ -3,7 +3,7 @@
 
 use super::changes::changed_rollouts;
 use super::violation::{Violation, broken};
-use relupd_core::format::{Change, FactOrText};
+use relupd_core::format::FactOrText;
 use relupd_core::spec::{AlreadyUnhealthy, Unreachable};
 use relupd_core::state::command::{Command, Decision};
 use relupd_core::state::purpose::Purpose;
@@ -21,7 +21,7 @@ pub(super) fn the_command_and_the_spec_decide_whether_failing_nodes_go_first(
     let is_always = plan.purpose == Purpose::Rollback || restarts == 1;
     let is_default = plan.proposal.is_some() || plan.purpose == Purpose::CatchUp || restarts > 1;
     let is_set = policy.explicit.already_unhealthy || policy.already_unhealthy != AlreadyUnhealthy::Refuse;
-    let applies = before.format.has(Change::FailingFirst) && before.apps.get(&plan.app)?.running;
+    let applies = before.apps.get(&plan.app)?.running;
     let expected = applies && (is_always || (is_default && !is_set));
     (rollout.failing_first != expected).then(|| {
         let detail = format!(
@@ -72,9 +72,7 @@ pub(super) fn a_dead_host_is_skipped_only_with_consent(
     let (Command::Decide { rollout, decisions, .. }, Ok(_)) = (command, outcome) else { return None };
     let rollout = before.rollouts.get(rollout)?;
     let policy = &rollout.spec.upgrade;
-    let is_urgent = rollout.plan.purpose == Purpose::Rollback
-        && before.format.has(Change::SkippedNodes)
-        && !policy.explicit.unreachable;
+    let is_urgent = rollout.plan.purpose == Purpose::Rollback && !policy.explicit.unreachable;
     let wrong = decisions.iter().find(|decision| match decision {
         Decision::Skip { node, reason: FactOrText::Fact(LeftOut::OutOfReach { .. }) } => {
             let is_planned = rollout.planned_step(*node).is_some_and(|step| step.skip.is_some());

@@ -2,7 +2,6 @@
 //! compares the states before and after one entry.
 
 use super::violation::{Violation, broken};
-use relupd_core::format::Format;
 use relupd_core::spec::{AppSpec, GateAction, Signal, UpgradePolicy};
 use relupd_core::state::command::{Applied, Command};
 use relupd_core::state::purpose::Purpose;
@@ -47,8 +46,11 @@ pub(super) fn a_spec_changes_only_when_it_is_applied_or_its_deploy_starts(
         (Command::ApplyApp { spec }, Ok(_)) => Some(spec),
         _ => started(outcome, after).and_then(|rollout| Some(&rollout.plan.proposal.as_ref()?.spec)),
     };
-    let skips_format_13 = before.format < Format::OF_0_4 && after.format > Format::OF_0_4;
-    let matches = if skips_format_13 { keeps_old_defaults } else { is_same };
+    // Which raises keep the old defaults is tested with the state machine.
+    let is_raised = !before.is_live() && after.is_live();
+    let matches = |before: &AppSpec, after: &AppSpec| {
+        is_same(before, after) || (is_raised && keeps_old_defaults(before, after))
+    };
     after.apps.iter().find_map(|(name, app)| {
         let expected =
             brought.filter(|spec| spec.name == *name).or_else(|| Some(&before.apps.get(name)?.spec));

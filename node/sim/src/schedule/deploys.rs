@@ -8,7 +8,6 @@ use crate::genesis::{self, Shape, VERSIONS};
 use crate::host::{HostFault, VALUES};
 use crate::intervention::{Intervention, OperatorOrder, RolloutMoment, Trigger};
 use crate::random::Random;
-use relupd_core::format::Change;
 use relupd_core::ids::AppName;
 use relupd_core::rollout::plan::Goal;
 use relupd_core::spec::{GateAction, MethodPolicy};
@@ -33,9 +32,6 @@ pub(super) fn vary_rollouts(
     faults_end_at: Duration,
     entries: &mut Vec<ScheduleEntry>,
 ) {
-    if !shape.format.has(Change::Deploys) {
-        return;
-    }
     let (mut random, mut added) = (Random::new(seed, "deploys"), Vec::new());
     for entry in entries.iter_mut() {
         if let Intervention::Order(OperatorOrder::Roll { app, goal, start_after }) =
@@ -53,12 +49,11 @@ pub(super) fn vary_rollouts(
 impl Planned<'_> {
     /// Returns the entry that replaces the original one.
     fn vary(mut self) -> ScheduleEntry {
-        let handles_incidents = self.shape.format.has(Change::FailingFirst);
         let deploy = match self.random.below(100) {
             0..=19 => Some(self.changed_spec()),
             20..=44 => self.changed_verdict(),
-            45..=57 if handles_incidents => Some(self.unhealthy_host()),
-            58..=71 if handles_incidents => Some(self.dead_host()),
+            45..=57 => Some(self.unhealthy_host()),
+            58..=71 => Some(self.dead_host()),
             _ => None,
         };
         if self.random.chance(150) {

@@ -16,7 +16,7 @@ use crate::rare_cases::RareCase;
 use deploys::vary_rollouts;
 use entry::{draw_host, draw_time, seconds};
 use faults::{address_changes, blackouts, draw_fault, incidents, triggers, unauthorized_peers};
-use relupd_core::format::{Change, Format};
+use relupd_core::format::Format;
 use relupd_core::rollout::plan::Goal;
 use relupd_core::state::app::Removal;
 use relupd_core::state::rollout::AbortMode;
@@ -139,9 +139,6 @@ fn operator_orders(random: &mut Random, shape: &Shape, faults_end_at: Duration) 
 fn change_settings(seed: u64, shape: &Shape, entries: &mut Vec<ScheduleEntry>) {
     let mut random = Random::new(seed, "settings");
     let random = &mut random;
-    if !shape.format.has(Change::Revisions) {
-        return;
-    }
     let mut applied = Vec::new();
     for entry in entries.iter_mut() {
         let Intervention::Order(OperatorOrder::Roll { app, goal, .. }) = &mut entry.intervention else {
@@ -171,7 +168,7 @@ fn change_settings(seed: u64, shape: &Shape, entries: &mut Vec<ScheduleEntry>) {
 fn removals(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntry> {
     let mut random = Random::new(seed, "removals");
     let random = &mut random;
-    if !shape.format.has(Change::Revisions) || !random.chance(150) {
+    if !random.chance(150) {
         return Vec::new();
     }
     let spec = random.pick(&shape.apps).cloned().expect("there is an app");
@@ -193,7 +190,7 @@ fn drains(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntr
     let mut random = Random::new(seed, "drains");
     let random = &mut random;
     let mut entries = Vec::new();
-    if !shape.format.has(Change::Drains) || !random.chance(250) {
+    if !random.chance(250) {
         return entries;
     }
     for _ in 0..random.between(1, 3) {

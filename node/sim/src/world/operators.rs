@@ -8,7 +8,6 @@ use super::node::RunContext;
 use super::orders::{awaited_orders, command_for, draft_for};
 use crate::coverage::Situation;
 use crate::intervention::OperatorOrder;
-use relupd_core::format::Change;
 use relupd_core::state::Outcome;
 use relupd_core::state::command::{Applied, Command};
 use std::collections::BTreeSet;

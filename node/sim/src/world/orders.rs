@@ -6,7 +6,7 @@ use crate::genesis;
 use crate::host::VARIABLE;
 use crate::intervention::OperatorOrder;
 use crate::random::Random;
-use relupd_core::format::{Change, Format};
+use relupd_core::format::Format;
 use relupd_core::ids::{AppName, CommandId, NodeId, RolloutId};
 use relupd_core::rollout::arrange::Skips;
 use relupd_core::rollout::plan::{self, Draft, Goal};
@@ -57,8 +57,7 @@ pub(super) fn draft_for(
     dead: Vec<usize>,
     random: &mut Random,
 ) -> Result<Draft, Rejection> {
-    let can_skip = state.format.has(Change::SkippedNodes);
-    if deploy.is_none() && (!can_skip || random.chance(500)) {
+    if deploy.is_none() && random.chance(500) {
         return plan::draft(state, app, goal);
     }
     let proposal = match goal {
@@ -68,7 +67,7 @@ pub(super) fn draft_for(
                 edit.apply_to(&mut spec);
             }
             let manifest = state.release(&spec.release, version)?.id.manifest;
-            let retries = state.format.has(Change::Retries) && state.quarantine.contains_key(&manifest);
+            let retries = state.quarantine.contains_key(&manifest);
             let method = deploy.and_then(|deploy| deploy.method);
             Some(Arc::new(Proposal { spec, method, lifts: retries.then_some(manifest) }))
         }
@@ -128,19 +127,14 @@ pub(super) fn command_for(
             let known = state.apps.get(app)?;
             let basis = known.basis;
             let spec = genesis::spec(app.as_str(), &mut Random::new(basis, "another policy"));
-            let spec = match state.format.has(Change::Slots) {
-                // An app stays behind the proxy, and keeps its way of restarting.
-                _ if known.spec.is_behind_proxy() => {
-                    let upgrade =
-                        UpgradePolicy { overlap: known.spec.upgrade.overlap.clone(), ..spec.upgrade };
-                    genesis::behind_proxy(AppSpec { upgrade, ..spec })
-                }
-                true => genesis::with_overlap(spec, &mut Random::new(basis, "lives")),
-                false => spec,
+            // An app stays behind the proxy, and keeps its way of restarting.
+            let spec = if known.spec.is_behind_proxy() {
+                let upgrade = UpgradePolicy { overlap: known.spec.upgrade.overlap.clone(), ..spec.upgrade };
+                genesis::behind_proxy(AppSpec { upgrade, ..spec })
+            } else {
+                genesis::with_overlap(spec, &mut Random::new(basis, "lives"))
             };
-            let has_tasks = state.format.has(Change::Secrets);
-            let with_tasks = || genesis::with_tasks(spec.clone(), &mut Random::new(basis, "tasks"));
-            Command::ApplyApp { spec: if has_tasks { with_tasks() } else { spec } }
+            Command::ApplyApp { spec: genesis::with_tasks(spec, &mut Random::new(basis, "tasks")) }
         }
         OperatorOrder::Configure { app, value } => {
             let mut spec = state.apps.get(app)?.spec.clone();
@@ -176,7 +170,7 @@ pub(super) fn command_for(
         }
         OperatorOrder::RaiseFormat => Command::RaiseFormat { to: Format::NEWEST },
         OperatorOrder::Remove { host } => {
-            let unavailable = state.format.has(Change::QuorumGuard).then(|| state.unavailable());
+            let unavailable = Some(state.unavailable());
             Command::RemoveNode { node: genesis::node_id(*host), unavailable }
         }
         OperatorOrder::Drain { host, keeps_apps } => Command::DrainNode {

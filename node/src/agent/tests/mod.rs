@@ -318,10 +318,10 @@ impl FakeContext {
 }
 
 impl SettingsSource for Shared {
-    fn start_settings(&self, id: SettingsId) -> Result<Option<StartSettings>, DriverError> {
+    fn start_settings(&self, id: SettingsId) -> Result<StartSettings, DriverError> {
         let host = HostSnapshot { since: Timestamp::UNIX_EPOCH, is_first: true };
         let (environment, secrets) = (BTreeMap::new(), BTreeMap::new());
-        Ok(Some(StartSettings {
+        Ok(StartSettings {
             id,
             environment,
             secrets,
@@ -329,7 +329,7 @@ impl SettingsSource for Shared {
             user: None,
             host,
             network: Default::default(),
-        }))
+        })
     }
 
     fn runs_with(&self, _settings: SettingsId) {}

@@ -5,7 +5,6 @@ use crate::api::context::{Answers, ApiContext, Rpc};
 use crate::api::error::{forbidden, internal, invalid, not_found};
 use crate::api::{access, published, resolve, view};
 use crate::cluster::{Sealed, SecretKeeper};
-use relupd_core::format::Change;
 use relupd_core::ids::AppName;
 use relupd_core::spec::{self};
 use relupd_core::state::ClusterState;
@@ -83,18 +82,12 @@ impl v1::app_service_server::AppService for AppApi {
 
     async fn apply_app(&self, request: Request<v1::ApplyAppRequest>) -> Rpc<v1::ApplyAppResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
-        let mut state = self.0.local_state()?;
-        if state.format.has(Change::Revisions) {
-            // What is stored depends on the current format, and the reported changes on the previous spec.
-            state = self.0.fresh_state().await?;
-        }
+        // What may be stored depends on the current format, and the reported changes on the previous spec.
+        let state = self.0.fresh_state().await?;
         let is_admin = self.0.admit(&request, Role::Admin).is_ok();
         let (spec, mut unheeded) = resolve::spec(&state, &request.into_inner().spec, is_admin)?;
         self.0.check_limits(|key, state| key.may_apply(state, &spec))?;
         let name = spec.name.clone();
-        if !spec.used_secrets().is_empty() {
-            self.0.require(&state, Change::Secrets)?;
-        }
         if spec.memory_max.is_some() {
             let usage = Box::pin(super::usage::of_app(&self.0, &state, &name)).await;
             super::usage::refuse_low_limit(&self.0, &state, &spec, &usage)?;
@@ -152,7 +145,6 @@ impl v1::app_service_server::AppService for AppApi {
         queries::await_variables(&self.0, &name).await;
         let state = self.0.fresh_state().await?;
         let app = resolve::app(&state, name.as_str())?;
-        self.0.require(&state, Change::Revisions)?;
         let Some(current) = &app.current else {
             return Err(self.0.status(Rejection::NeverRolledOut { app: app.name().clone() }));
         };
@@ -188,12 +180,6 @@ impl v1::app_service_server::AppService for AppApi {
         spec::check_secret(&name, &value).map_err(|error| invalid(Message::of(&error)))?;
         let member = self.0.member()?;
         let state = self.0.fresh_state().await?;
-        if !state.format.has(Change::Deploys) && !state.apps.contains_key(&app) {
-            return Err(not_found(message!(
-                "app {app} not found";
-                hint: "apply its spec first, or run `relupctl cluster raise-format` to set secrets before that"
-            )));
-        }
         let version = state.secret_versions(&app).remove(&name);
         let newest = version.and_then(|version| state.secrets(&app)?.get(&name)?.get(&version));
         if newest.is_some_and(|newest| member.secrets.open(newest).is_ok_and(|known| known == value)) {
@@ -225,10 +211,7 @@ impl v1::app_service_server::AppService for AppApi {
     ) -> Rpc<v1::SetMaintenanceResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
         let v1::SetMaintenanceRequest { app: name, on } = request.into_inner();
-        // An older format has no maintenance, so it is off already.
-        if on || self.0.fresh_state().await?.format.has(Change::Proxy) {
-            self.0.propose(actor, Command::SetMaintenance { app: resolve::parse(&name)?, on }).await?;
-        }
+        self.0.propose(actor, Command::SetMaintenance { app: resolve::parse(&name)?, on }).await?;
         let state = self.0.local_state()?;
         let unreachable =
             view::maintenance::unreachable(&state, &self.0.observed(), resolve::app(&state, &name)?);

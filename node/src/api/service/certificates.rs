@@ -6,7 +6,6 @@ use crate::api::resolve;
 use crate::cluster::SecretKeeper;
 use crate::https::pem::{self, KeyedChain};
 use crate::https::trust::host_roots;
-use relupd_core::format::Change;
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::app::App;
@@ -94,10 +93,6 @@ async fn change(
     build: impl Fn(&ClusterState, &App) -> Result<HttpsChange, Status>,
 ) -> Result<(), Status> {
     let command = |state: &ClusterState| {
-        if !state.format.has(Change::Proxy) {
-            return Err(context
-                .status(Rejection::FormatNotRaised { needs: Change::Proxy.since(), format: state.format }));
-        }
         let app = resolve::app(state, app)?;
         Ok((Command::ChangeHttps { app: app.name().clone(), change: Box::new(build(state, app)?) }, ()))
     };

@@ -9,7 +9,6 @@ use crate::api::{access, resolve, view};
 use crate::query::{AppQuery, QueryRouter};
 use crate::trail::Action;
 use regex::Regex;
-use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::node::Role;
 use relupd_core::{chain, message};
@@ -67,7 +66,6 @@ pub(super) fn search(
     }
     if kind == LogKind::Requests {
         let state = context.local_state()?;
-        context.require(&state, Change::Sites)?;
         let app = resolve::app(&state, &logs.app)?;
         if !app.proxy().is_some_and(|proxy| proxy.request_log) {
             return Err(refused(message!(

@@ -10,7 +10,6 @@ use crate::preflight::NoAnswer;
 use crate::upgrade::PackageOrder;
 use futures::{StreamExt as _, stream};
 use jiff::{SignedDuration, Timestamp, Unit};
-use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
@@ -121,7 +120,6 @@ impl v1::node_service_server::NodeService for NodeApi {
         let actor = self.0.admit(&request, Role::Admin)?;
         let v1::SetNodeLabelsRequest { node, set, remove } = request.into_inner();
         let state = self.0.fresh_state().await?;
-        self.0.require(&state, Change::Labels)?;
         let before = resolve::node(&state, &node)?;
         let (node, changes) = (before.id, labels::changes(before, set, &remove).map_err(invalid)?);
         self.0.propose(actor, Command::SetNodeLabels { node, changes }).await?;
@@ -136,7 +134,6 @@ impl v1::node_service_server::NodeService for NodeApi {
         let actor = self.0.admit(&request, Role::Admin)?;
         let addresses = host_addresses(request.get_ref())?;
         let state = self.0.fresh_state().await?;
-        self.0.require(&state, Change::HostAddresses)?;
         let node = resolve::node(&state, &request.get_ref().node)?.id;
         self.0.propose(actor, Command::SetHostAddresses { node, addresses }).await?;
         Ok(Response::new(v1::SetHostAddressesResponse {}))

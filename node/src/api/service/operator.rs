@@ -4,7 +4,6 @@ use crate::api::caller::Peer;
 use crate::api::context::{ApiContext, Rpc, peer};
 use crate::api::error::{internal, invalid, refused};
 use crate::api::{resolve, view};
-use relupd_core::format::Change;
 use relupd_core::ids::Digest;
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
@@ -72,7 +71,7 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
                 certificate: record,
                 added_at: wall(),
                 console: false,
-                key: state.format.has(Change::Rotation).then_some(key),
+                key: Some(key),
                 limits,
             };
             Ok((Command::AddOperator { operator: record.clone() }, (record, der)))
@@ -96,7 +95,6 @@ impl v1::operator_service_server::OperatorService for OperatorApi {
             )));
         }
         let signed = |state: &ClusterState| {
-            self.0.require(state, Change::NewOperatorKeys)?;
             let Some(old) = state.authority.operators.get(&request.name) else {
                 return Err(self.0.status(Rejection::NoSuchOperator(request.name.clone())));
             };

@@ -5,7 +5,6 @@ use crate::api::context::{ApiContext, Rpc};
 use crate::api::error::{internal, invalid, refused};
 use crate::api::{resolve, view};
 use crate::preflight::{PreflightAnswer, ask_plan, emulator_restarts};
-use relupd_core::format::Change;
 use relupd_core::ids::{Digest, NodeId};
 use relupd_core::rollout::arrange::{Skips, last_healthy};
 use relupd_core::rollout::plan::{self, Draft, Goal};
@@ -37,7 +36,6 @@ impl PlanApi {
         if request.spec.is_empty() {
             return Ok((None, Vec::new()));
         }
-        self.0.require(state, Change::Deploys)?;
         let (spec, warnings) = resolve::spec(state, &request.spec, is_admin)?;
         self.0.check_limits(|key, state| key.may_apply(state, &spec))?;
         let is_forward = matches!(request.goal(), v1::PlanGoal::Unspecified | v1::PlanGoal::Version);
@@ -66,7 +64,6 @@ impl PlanApi {
     }
 
     fn require_tasks(&self, state: &ClusterState, app: &str) -> Result<(), Status> {
-        self.0.require(state, Change::RepeatedTasks)?;
         if resolve::app(state, app)?.spec.programs.tasks.is_empty() {
             return Err(refused(
                 message!("app {app} has no tasks"; hint: "add a [[task]] to its spec, or remove --run-tasks"),
@@ -137,7 +134,7 @@ impl PlanApi {
             ));
         }
         let mut migrates = false;
-        if draft.runs_tasks && state.format.has(Change::Peers) {
+        if draft.runs_tasks {
             let migrations = super::migrations::compare(&self.0, state, app, &draft.to.release()).await;
             migrates = migrations.is_some_and(|found| found.incomplete || !found.added.is_empty());
         }
@@ -255,14 +252,7 @@ impl v1::plan_service_server::PlanService for PlanApi {
 
 fn quarantine_to_lift(state: &ClusterState, spec: &AppSpec, version: &str) -> Result<Option<Digest>, Status> {
     let Ok(release) = state.release(&spec.release, &resolve::parse(version)?) else { return Ok(None) };
-    match state.refuse_quarantined(&release.id) {
-        Ok(()) => Ok(None),
-        Err(_) if state.format.has(Change::Retries) => Ok(Some(release.id.manifest)),
-        Err(quarantined) => Err(refused(Message::of(&quarantined).with_hint(format!(
-            "from format {}, after `relupctl cluster raise-format`, a deploy can lift it",
-            Change::Retries.since()
-        )))),
-    }
+    Ok(state.refuse_quarantined(&release.id).is_err().then_some(release.id.manifest))
 }
 
 fn goal(state: &ClusterState, request: &v1::CreatePlanRequest) -> Result<Goal, Status> {

@@ -9,7 +9,6 @@ use crate::releases::availability::Availability;
 use crate::releases::relup::MadeRelup;
 use bytes::{Bytes, BytesMut};
 use relupd_core::duration;
-use relupd_core::format::Change;
 use relupd_core::ids::Digest;
 use relupd_core::message;
 use relupd_core::state::actor::Actor;
@@ -79,12 +78,9 @@ impl ReleaseApi {
         Ok(id)
     }
 
-    /// Adds to what earlier pushes of the same release have brought. Before format 12 there is nowhere to record it.
+    /// Adds to what earlier pushes of the same release have brought.
     async fn attach_build(&self, actor: Actor, id: &ReleaseId, build: v1::BuildInfo) -> Result<(), Status> {
         let (state, releases) = (self.context.local_state()?, &self.context.member()?.releases);
-        if !state.format.has(Change::DerivedRelups) {
-            return Ok(());
-        }
         let release = resolve::release(&state, id.name.as_str(), id.version.as_str())?.id.clone();
         // A limited key has pushed a release again that others can run, which is no error.
         if self.context.check_limits(|key, state| key.may_attach(state, &[&release])).is_err() {

@@ -6,7 +6,6 @@ use crate::api::context::ApiContext;
 use crate::api::error::{Denied, refused};
 use crate::api::{resolve, view};
 use crate::query::AppQuery;
-use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::message;
 use relupd_core::state::actor::Actor;
@@ -111,9 +110,7 @@ impl ConsoleUser {
         work: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
         let is_console = kind == SessionKind::Console;
-        // Older formats record a one-off command like an expression.
-        let is_run =
-            kind == SessionKind::Run && self.context.local_state()?.format.has(Change::OneOffCommands);
+        let is_run = kind == SessionKind::Run;
         let session = VmSession { is_console, is_run, lasted: None };
         let recorded = self.record(session);
         match self.peer {
@@ -159,10 +156,6 @@ impl ConsoleUser {
     }
 
     async fn record(&self, session: VmSession) -> Result<(), Status> {
-        // In older formats no operator can have console access.
-        if !self.context.local_state()?.format.has(Change::Consoles) {
-            return Ok(());
-        }
         let (app, node) = (self.app.clone(), (self.nodes.len() == 1).then(|| self.nodes[0]));
         self.context
             .propose(self.actor.clone(), Command::RecordSession { app, node, session })

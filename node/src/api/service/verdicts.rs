@@ -8,7 +8,6 @@ use crate::releases::RequestError;
 use crate::releases::relup::AppupFiles;
 use relupd_analysis::{Appups, Changes, verdict_on};
 use relupd_core::checks::verdict::under_policy;
-use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
 use relupd_core::spec::PreflightPolicy;
 use relupd_core::state::ClusterState;

@@ -3,7 +3,6 @@
 use super::{node_name, node_names};
 use crate::api::caller::ClientCertificate;
 use jiff::{SignedDuration, Timestamp};
-use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
 use relupd_core::spec::ServiceKind;
 use relupd_core::state::ClusterState;
@@ -144,7 +143,7 @@ pub(crate) fn renewal(
         v1::Renewal::NewCa
     } else if current.validity.is_in_last_third(now) {
         v1::Renewal::Expiring
-    } else if record.key.is_none() && state.format.has(Change::Rotation) {
+    } else if record.key.is_none() {
         v1::Renewal::Unrecorded
     } else {
         v1::Renewal::Unspecified

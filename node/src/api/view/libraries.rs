@@ -1,7 +1,6 @@
 //! The instances that still use libraries that an update of their host has replaced.
 
 use super::{Observed, node_name};
-use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
@@ -66,8 +65,7 @@ fn notes_of<'a>(
     let more = if files.len() > MAX_NAMED { " and more" } else { "" };
     let (nodes, files) = (nodes.join(", "), Vec::from_iter(files.into_iter().take(MAX_NAMED)).join(", "));
     // The cluster would refuse the restart otherwise.
-    let can_restart =
-        state.format.has(Change::Revisions) && app.running && app.current.is_some() && app.rollout.is_none();
+    let can_restart = app.running && app.current.is_some() && app.rollout.is_none();
     let hint = can_restart.then(|| format!("to load the new ones, run `relupctl app restart {name}`"));
     let note = message!("app {name} runs on {nodes} with libraries that have been replaced: {files}{more}");
     notes.push(note.with_hint(hint.unwrap_or_default()));

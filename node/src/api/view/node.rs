@@ -9,7 +9,7 @@ use relupd_core::format::FactOrText;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::instance::{Gossiped, Reports, StateName};
 use relupd_core::serving::{ProxyState, Service};
-use relupd_core::spec::to_toml_in;
+use relupd_core::spec::to_toml;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Assignment, Instance, Order};
 use relupd_core::state::event::EventDetail;
@@ -108,7 +108,7 @@ pub(crate) fn app(state: &ClusterState, observed: &Observed, app: &App) -> v1::A
     let name = app.name();
     let instances = app.instances.iter().map(|(node, found)| instance(state, observed, name, *node, found));
     let instances = instances.collect();
-    let spec = to_toml_in(&app.spec, state.format);
+    let spec = to_toml(&app.spec);
     v1::App {
         name: name.to_string(),
         release: app.spec.release.to_string(),

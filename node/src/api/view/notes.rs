@@ -3,7 +3,6 @@
 use super::settings::running_spec;
 use super::{node_name, node_names};
 use relupd_core::driver::Method;
-use relupd_core::format::Change;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::rollout::plan::{is_held_back, missed};
 use relupd_core::state::ClusterState;
@@ -15,9 +14,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn app_notes(state: &ClusterState) -> Vec<Message> {
     let foreign = state.apps.values().flat_map(|app| without_relupd(state, app));
-    if !state.format.has(Change::Revisions) {
-        return foreign.collect();
-    }
     // No plan can be created during a rollout, and the rollout may resolve these notes anyway.
     let idle = state.apps.values().filter(|app| app.removal.is_none() && app.rollout.is_none());
     let to_plan = idle.flat_map(|app| {
@@ -195,7 +191,6 @@ fn pending_settings(app: &App) -> Option<Message> {
 mod tests {
     use super::*;
     use relupd_core::driver::{Condition, Observation, Running};
-    use relupd_core::format::Format;
     use relupd_core::samples;
     use relupd_core::state::rollout::{Phase, Step};
     use std::sync::Arc;
@@ -219,8 +214,6 @@ mod tests {
         change(state.apps.get_mut(&samples::app()).unwrap());
         let notes = app_notes(&state);
         assert!(notes.len() == 1 && notes[0].line().contains("`relupctl plan shop`"), "{notes:?}");
-        state.format = Format::FIRST;
-        assert_eq!(app_notes(&state), []);
         notes[0].line()
     }
 

@@ -109,7 +109,7 @@ pub(crate) fn plan(
             .unwrap_or_default(),
         drained: app.map(|app| node_names(state, &drained(state, app))).unwrap_or_default(),
         skipped: skipped.collect(),
-        failing_first: app.is_some_and(|app| plan.kind().puts_failing_first(app, state.format)),
+        failing_first: app.is_some_and(|app| plan.kind().puts_failing_first(app)),
         last_healthy: Vec::new(),
         migrations: None,
         rollback_settings: returning.map(|app| super::rollback::settings(state, app, &plan.to)),

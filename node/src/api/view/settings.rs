@@ -2,10 +2,9 @@
 //! only values from specs.
 
 use super::{node_name, node_names, optional, time};
-use relupd_core::checks::CheckId;
-use relupd_core::format::{Change, FactOrText, Format};
+use relupd_core::format::FactOrText;
 use relupd_core::ids::SettingsId;
-use relupd_core::spec::{AppSpec, ServiceKind, to_toml};
+use relupd_core::spec::{AppSpec, to_toml};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, HistoryEntry};
 use relupd_core::state::purpose::Purpose;
@@ -20,46 +19,7 @@ use toml::{Table, Value};
 /// The spec section with the labels that a node needs to run the app.
 const PLACEMENT: &str = "nodes.labels";
 
-/// Warnings about settings that have no effect. From format 11, the spec's environment also applies under systemd.
-pub(crate) fn ignored(spec: &AppSpec, format: Format) -> Vec<String> {
-    if !format.has(Change::Revisions) {
-        return spec.ignored_settings();
-    }
-    let as_child = AppSpec { service: ServiceKind::Child, ..spec.clone() };
-    let without_environment = AppSpec { environment: BTreeMap::new(), ..spec.clone() };
-    let (first, mut more) = (as_child.ignored_settings(), without_environment.ignored_settings());
-    more.retain(|warning| !first.contains(warning));
-    if spec.service == ServiceKind::Child && spec.memory_max.is_some() {
-        more.push("`service.memory_max` has no effect with `kind = \"child\"`".to_owned());
-    }
-    [first, more].concat()
-}
-
-/// Says what happens to the keys whose defaults changed with format 13, if the raise passes that format.
-pub(crate) fn defaults_after_raise(before: &ClusterState, to: Format) -> Option<Message> {
-    const DEFAULTS: &str = "`already_unhealthy = \"refuse\"`, `unreachable = \"refuse\"`, `old_code = \"wait\"`, \
-                            `http_5xx = \"warn\"` and `latency = \"warn\"`";
-    if before.apps.is_empty() || before.format >= Format::OF_0_4 || to < Format::OF_0_4 {
-        return None;
-    }
-    if to.has(Change::KeptDefaults) {
-        return Some(message!(
-            "each app keeps the old defaults {DEFAULTS} until you next deploy or apply its spec";
-            hint: "to keep one after that, set it in the spec"
-        ));
-    }
-    Some(message!(
-        "{DEFAULTS} now count as not set, even if a spec set them";
-        hint: "to keep them, deploy that spec or run `relupctl app apply FILE`"
-    ))
-}
-
-/// The id of the settings; empty before format 11.
-pub(crate) fn number(state: &ClusterState, settings: SettingsId) -> String {
-    if state.format.has(Change::Revisions) { settings.to_string() } else { String::new() }
-}
-
-/// The spec of the app's committed revision; `None` before the first rollout, and before format 11.
+/// The spec of the app's committed revision; `None` before the first rollout.
 pub(crate) fn running_spec(app: &App) -> Option<&AppSpec> {
     app.settings.get(&app.current.as_ref()?.settings).map(Arc::as_ref)
 }
@@ -72,7 +32,7 @@ pub(crate) fn changes(state: &ClusterState, app: &App, before: Option<&AppSpec>)
     let same_health = AppSpec { health: runs.health.clone(), ..spec.clone() };
     let leaving = node_names(state, &state.misplaced(app));
     let policy = before.map(|before| keys(differences(&before.with_settings_of(spec), spec)));
-    let paths = spec.changed_paths(runs, state.format);
+    let paths = spec.changed_paths(runs);
     let is_listed =
         |key: &String| (leaving.is_empty() || !key.starts_with(PLACEMENT)) && Some(key) != paths.as_ref();
     let policy: Vec<String> = policy.into_iter().flatten().filter(is_listed).collect();
@@ -143,14 +103,6 @@ fn values(spec: &AppSpec) -> BTreeMap<String, String> {
     values
 }
 
-/// A printed spec keeps the older spelling of these keys, which every version can parse.
-fn as_documented(key: String) -> String {
-    if let Some(id) = key.strip_prefix("upgrade.checks.").and_then(CheckId::parse) {
-        return format!("upgrade.checks.{}", id.name());
-    }
-    if key == "upgrade.already_sick" { "upgrade.already_unhealthy".to_owned() } else { key }
-}
-
 fn add_values(section: &str, table: &Table, values: &mut BTreeMap<String, String>) {
     for (key, value) in table {
         let key = format!("{section}{key}");
@@ -163,7 +115,7 @@ fn add_values(section: &str, table: &Table, values: &mut BTreeMap<String, String
                 }
             }
             value => {
-                values.insert(as_documented(key), value.to_string());
+                values.insert(key, value.to_string());
             }
         }
     }
@@ -328,16 +280,6 @@ mod tests {
                 "AtOnce: upgrade.canary"
             ]
         );
-    }
-
-    #[test]
-    fn systemd_takes_the_environment_of_the_spec_from_format_11_on() {
-        let service = ServiceKind::Systemd { unit: "relupd-app@shop.service".to_owned() };
-        let mut spec = AppSpec { service, ..with_port("80") };
-        spec.environment.insert("user".to_owned(), "www".to_owned());
-        let shown = |format| ignored(&spec, Format(format)).join("\n");
-        assert!(shown(1).contains("`[environment]` has no effect") && shown(1).contains("`user` is in"));
-        assert!(!shown(11).contains("has no effect") && shown(11).contains("`user` is in"), "{}", shown(11));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::hosts::rig::ContainerHosts;
 use crate::hosts::rig::developer::{BROKEN_FILE, DEPLOY, Developer, SERVER, take_down};
 use crate::report::Show;
 use anyhow::{Context as _, ensure};
-use relupd_core::format::{Change, Format};
+use relupd_core::format::Format;
 use serde_json::Value;
 use std::fs;
 

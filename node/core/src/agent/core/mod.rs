@@ -10,7 +10,6 @@ use super::ledger::{LedgerEntry, TrialProgress};
 use super::memory::{Announcement, Backoff, Kind, Memory};
 use crate::clock::Monotonic;
 use crate::driver::{Liveness, Observation, Running};
-use crate::format::Change;
 use crate::gates::{Activity, Judgement, Rejoin};
 use crate::health::Health;
 use crate::ids::{AppName, Generation, NodeId};
@@ -148,19 +147,16 @@ impl Core {
         &self.entry
     }
 
-    /// A spec does not change during a rollout, but it may be applied in the same step in which one starts.
+    /// Whether the app must be opened again for its spec. A spec does not change during a rollout, but it may be applied in
+    /// the same step in which one starts.
     #[must_use]
     pub fn spec_changed(&self, state: &ClusterState) -> bool {
-        let differs = |app: &App| match state.format.has(Change::Revisions) {
+        let differs = |app: &App| {
             // Files are placed as the app's user, which can be corrected until something is installed.
-            true if app.spec.user != self.spec.user
-                && self.instance(state).is_some_and(Instance::is_empty) =>
-            {
-                true
-            }
+            let has_other_user =
+                app.spec.user != self.spec.user && self.instance(state).is_some_and(Instance::is_empty);
             // Settings take effect only with a rollout.
-            true => app.spec != self.spec && app.spec.with_settings_of(&self.spec) != self.spec,
-            false => app.spec != self.spec,
+            has_other_user || (app.spec != self.spec && app.spec.with_settings_of(&self.spec) != self.spec)
         };
         let is_preparing = |id| state.rollout(id).is_ok_and(|rollout| rollout.phase == Phase::Preparing);
         state.apps.get(&self.app).is_some_and(|app| app.rollout.is_none_or(is_preparing) && differs(app))
@@ -277,7 +273,6 @@ impl Core {
             liveness: &self.liveness,
             state: snapshot.instance_state(),
             health: &snapshot.health,
-            format: snapshot.state.format,
             judgement: snapshot.judgement.as_deref(),
             rejoin: snapshot.rejoin.as_ref(),
             contact_age: snapshot.contact_age,
@@ -309,14 +304,11 @@ impl Core {
         Some(if waits { announce_seen(&input).unwrap_or(action) } else { action })
     }
 
-    /// The old version must not serve again, because a task may have migrated its database. After a crash or without a
-    /// leader, availability takes priority.
+    /// Whether the app stays down until this node has caught up. The old version must not serve again, because a task may
+    /// have migrated its database. After a crash or without a leader, availability takes priority.
     fn waits_for_catch_up(&self, snapshot: &Snapshot, app: &App, instance: &Instance) -> bool {
         let state = &snapshot.state;
-        let is_back = match instance.settled {
-            None => state.format.has(Change::Revisions),
-            Some(_) => self.memory.was_stopped && state.format.has(Change::CatchUpFirst),
-        };
+        let is_back = instance.settled.is_none() || self.memory.was_stopped;
         let seen =
             self.observation.as_ref().map(|(seen, _)| seen).filter(|seen| seen.running == Running::Down);
         if !is_back {

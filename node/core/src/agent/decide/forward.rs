@@ -10,7 +10,7 @@ use crate::agent::ledger::{Trial, TrialProgress};
 use crate::checks::CheckName;
 use crate::clock::Monotonic;
 use crate::driver::{Check, CheckResult, Condition, Liveness, Method, Observation, Purge, Running};
-use crate::format::{Change, FactOrText};
+use crate::format::FactOrText;
 use crate::health::Verdict;
 use crate::ids::BootNonce;
 use crate::method::{Choice, SecondInstance, Situation, choose};
@@ -306,7 +306,6 @@ fn restart_if_stuck(
 ) -> Option<Action> {
     let (policy, memory) = (&order.spec.upgrade, input.memory);
     let applies = trial.method == Method::Hot
-        && input.format.has(Change::RestartsForward)
         && policy.chosen_for_old_code().is_none()
         && policy.method != MethodPolicy::Hot
         && order.from().is_some_and(|from| from.version != order.to().version);

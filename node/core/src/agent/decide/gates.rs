@@ -4,7 +4,6 @@ use super::input::{Input, Ordered, announcement_with};
 use crate::agent::action::Action;
 use crate::agent::ledger::TrialProgress;
 use crate::driver::{Liveness, Method};
-use crate::format::Change;
 use crate::gates::{Activity, FIRST_JUDGEMENT_WITHIN, Judgement, Rejoin, Subject};
 use crate::spec::{DriverKind, GateAction};
 use crate::state::app::Order;
@@ -35,8 +34,7 @@ pub fn activity(input: &Input<'_>) -> Activity {
             let releases = [from.release(), order.assignment.to.release()];
             let is_hot = trial.is_some_and(|trial| trial.method == Method::Hot);
             let bake = planned_bake(input, &order);
-            let mut subject =
-                Subject { is_hot, bake, ..Subject::new(id, releases, order.spec, input.format) };
+            let mut subject = Subject { is_hot, bake, ..Subject::new(id, releases, order.spec) };
             if input.app.maintenance.is_some() {
                 // No client reaches the app, which must not fail its release.
                 subject.gates.min_requests = 0;
@@ -52,8 +50,7 @@ pub fn activity(input: &Input<'_>) -> Activity {
 fn is_judged(input: &Input<'_>, order: &Ordered<'_>) -> bool {
     let (Some(rollout), Some(from)) = (order.rollout, &order.assignment.from) else { return false };
     let (app, to) = (input.app, &order.assignment.to);
-    input.format.has(Change::Gates)
-        && rollout.plan.purpose == Purpose::Roll
+    rollout.plan.purpose == Purpose::Roll
         && order.is_live()
         && !order.is_decided()
         && !app.is_same(from, to)
@@ -116,9 +113,7 @@ pub(super) fn bake(input: &Input<'_>, order: &Ordered<'_>) -> Option<Duration> {
             None
         }
         // Even without a bake, what happened at the load has to be judged.
-        None if is_judged(input, order) && input.format.has(Change::Outages) && has_vm => {
-            Some(planned.max(FIRST_JUDGEMENT_WITHIN))
-        }
+        None if is_judged(input, order) && has_vm => Some(planned.max(FIRST_JUDGEMENT_WITHIN)),
         Some(_) | None => Some(planned),
     }
 }

@@ -5,7 +5,6 @@ use crate::agent::ledger::{LedgerEntry, Trial, TrialProgress};
 use crate::agent::memory::{Announcement, Memory};
 use crate::clock::Monotonic;
 use crate::driver::{Condition, Liveness, Method, Observation, Revision, Running, Transition};
-use crate::format::{Change, Format};
 use crate::gates::{Judgement, Rejoin};
 use crate::health::{Health, Verdict};
 use crate::ids::{BootNonce, Generation, NodeId};
@@ -39,7 +38,6 @@ pub struct Input<'a> {
     pub liveness: &'a Liveness,
     pub health: &'a Health,
     pub state: InstanceState,
-    pub format: Format,
     /// The gates' latest judgement, which may be about an earlier rollout.
     pub judgement: Option<&'a Judgement>,
     /// Whether a VM has connected to its peers. It too may be about an earlier rollout.
@@ -213,7 +211,7 @@ impl<'a> Ordered<'a> {
                 let is_healthy = input.app.instances.get(node).is_some_and(|peer| peer.healthy == Some(true));
                 *node != input.node && is_healthy && !matches!(progress.step, Step::Skipped { .. })
             });
-        input.format.has(Change::SharedFailures) && fails_unchanged && !has_healthy_peer
+        fails_unchanged && !has_healthy_peer
     }
 
     /// The first attempt to install this order's release. `boot` is the VM boot before it.
@@ -340,7 +338,7 @@ pub(crate) fn announcement_with(
 ) -> Option<Action> {
     let is_ours = known(input).is_some_and(|seen| seen.without_relupd().is_none());
     // A hung VM passes a TCP check, but must not count toward `min_healthy`.
-    let is_hung = matches!(input.state, InstanceState::Hung { .. }) && input.format.has(Change::MinHealthy);
+    let is_hung = matches!(input.state, InstanceState::Hung { .. });
     let flag = if is_hung { Some(false) } else { input.health.flag() };
     let healthy = if is_ours { flag } else { None };
     let noted = noted(input, observed);

@@ -19,7 +19,6 @@ use crate::agent::action::{Action, Attempt, Authority, Effect, WaitingFor};
 use crate::agent::ledger::{RollbackProgress, TrialProgress};
 use crate::clock::Monotonic;
 use crate::driver::{Method, Observation, Revision, RollbackStrategy, Running, Transition};
-use crate::format::Change;
 use crate::health::Verdict;
 use crate::instance::GRACE;
 use crate::method::{Situation, choose};
@@ -224,8 +223,7 @@ fn strategies(input: &Input<'_>, order: &Ordered<'_>, is_unhealthy: bool) -> Vec
 /// Whether another restart would only start again what runs already.
 fn restarted_same_revision(input: &Input<'_>, order: &Ordered<'_>) -> bool {
     let kind = order.rollout.map(|rollout| rollout.plan.kind());
-    input.format.has(Change::SharedFailures)
-        && matches!(kind, Some(RolloutKind::Restart | RolloutKind::RestartOne))
+    matches!(kind, Some(RolloutKind::Restart | RolloutKind::RestartOne))
         && order.assignment.from.as_ref().is_some_and(|from| input.app.is_same(from, &order.assignment.to))
 }
 

@@ -10,7 +10,6 @@ mod proxy;
 
 use super::{Activity, Cause, Crashes, History, Judgement, Monitor, Rates, Sample, Signature, Subject};
 use crate::clock::Monotonic;
-use crate::format::Format;
 use crate::ids::RolloutId;
 use crate::samples::{release, spec, version};
 use crate::spec::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
@@ -82,7 +81,7 @@ impl Node {
 
     /// `load` is what happens in the VM during the installation.
     fn loaded(mut self, load: &Sample, change: impl FnOnce(&mut Subject)) -> Self {
-        let subject = Subject::new(RolloutId(1), [release("1"), release("2")], &spec(), Format::NEWEST);
+        let subject = Subject::new(RolloutId(1), [release("1"), release("2")], &spec());
         let (bake, longest_wait) = (Duration::from_secs(30), Duration::from_secs(150));
         let mut subject =
             Subject { has_vm: true, bake, longest_bake: bake, longest_wait, failed_after: 3, ..subject };

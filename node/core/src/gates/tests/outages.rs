@@ -97,10 +97,9 @@ fn peers_decide_how_long_an_outage_may_last() {
 }
 
 #[test]
-fn an_outage_does_not_fail_a_node_that_had_it_before_or_whose_spec_or_format_says_so() {
+fn an_outage_does_not_fail_a_node_that_had_it_before_or_whose_spec_says_so() {
     let warn = Gates { actions: [(Signal::ServerErrors, GateAction::Warn)].into(), ..Gates::default() };
-    let old_format = settled().loaded(&quiet(), |subject| subject.format = Format::OF_0_3);
-    for mut node in [Node::after(600, &errors(20)).upgraded(), settled().upgraded_with(warn), old_format] {
+    for mut node in [Node::after(600, &errors(20)).upgraded(), settled().upgraded_with(warn)] {
         assert!(!node.play(6, &errors(20)).judged().is_pending);
         assert_eq!(node.play(60, &errors(20)).failure(), None);
     }

@@ -6,7 +6,7 @@ use crate::ids::{AppName, NodeId, RolloutId};
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct About<'a> {
     pub(crate) app: Option<&'a AppName>,
-    pub(super) node: Option<NodeId>,
+    pub(crate) node: Option<NodeId>,
     pub(crate) rollout: Option<RolloutId>,
 }
 

@@ -1,15 +1,17 @@
 //! Applies app commands and the nodes' reports about apps.
 
 use super::about::About;
-use super::{Context, DONE, first};
+use super::{Context, DONE};
 use crate::driver::{Observation, Revision, Running};
-use crate::format::{Change, FactOrText};
+use crate::format::FactOrText;
 use crate::ids::{AppName, Digest, NodeId, ReleaseName, ReleaseVersion};
 use crate::spec::AppSpec;
 use crate::state::app::App;
 use crate::state::command::RolloutNotes;
 use crate::state::event::EventDetail;
 use crate::state::incident::{Incident, VmSession};
+use crate::state::migrate::first;
+use crate::state::migrate::rules::Change;
 use crate::state::rejection::{Rejection, SpecLock};
 use crate::state::release::{ReleaseId, RevisionId};
 use crate::state::{ClusterState, Outcome};

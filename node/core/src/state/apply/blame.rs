@@ -1,11 +1,11 @@
 //! Decides whether a failed rollout quarantines its release.
 
-use super::first;
 use crate::driver::Method;
-use crate::format::Change;
 use crate::ids::{NodeId, RolloutId};
 use crate::spec::{AFTER_START, OnFailure};
 use crate::state::app::App;
+use crate::state::migrate::first;
+use crate::state::migrate::rules::Change;
 use crate::state::plan::Plan;
 use crate::state::purpose::Purpose;
 use crate::state::release::RevisionId;

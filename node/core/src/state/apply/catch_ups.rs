@@ -1,9 +1,10 @@
 //! Records which nodes must not catch up right away after a rollout has ended.
 
-use crate::format::{Change, FactOrText, Format};
+use crate::format::{FactOrText, Format};
 use crate::ids::RolloutId;
 use crate::state::ClusterState;
 use crate::state::app::Instance;
+use crate::state::migrate::rules::Change;
 use crate::state::purpose::Purpose;
 use crate::state::release::RevisionId;
 use crate::state::rollout::{LeftOut, NodeProgress, NotReady, Phase, Rollout, Step};

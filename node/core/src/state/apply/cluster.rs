@@ -1,13 +1,15 @@
 //! Applies commands for nodes, tokens, certificates, operators and the format.
 
 use super::about::About;
-use super::{Context, DONE, first};
-use crate::format::{Change, Format};
+use super::{Context, DONE};
+use crate::format::Format;
 use crate::ids::{Digest, NodeId, RaftId, TokenId};
 use crate::spec::template;
 use crate::state::app::App;
 use crate::state::command::{Admission, Applied};
 use crate::state::event::EventDetail;
+use crate::state::migrate::first;
+use crate::state::migrate::rules::Change;
 use crate::state::node::{Certificate, HostAddresses, Membership, NodeRecord, OperatorRecord, TokenRecord};
 use crate::state::rejection::{BadToken, Rejection};
 use crate::state::{ClusterState, Outcome};
@@ -261,46 +263,9 @@ impl ClusterState {
     pub(super) fn raise_format(&mut self, context: Context<'_>, to: Format) -> Outcome {
         self.refuse_raising(to)?;
         self.add_event(context, About::CLUSTER, EventDetail::FormatRaised { from: self.format, to });
-        if to.has(Change::Runs) && !self.format.has(Change::Runs) {
-            // There is no record of which releases have run, so assume that all have.
-            let releases = Arc::make_mut(&mut self.releases).values_mut().flat_map(BTreeMap::values_mut);
-            releases.for_each(|release| Arc::make_mut(release).has_run = true);
-        }
-        if to.has(Change::Revisions) && !self.format.has(Change::Revisions) {
-            self.begin_history(context);
-        }
-        if to.has(Change::Secrets) && !self.format.has(Change::Secrets) {
-            self.init_version_order();
-        }
-        if to.has(Change::Rotation) && !self.format.has(Change::Rotation) {
-            // There is no record of which removed nodes held the CA's key, so assume that all did.
-            let removed = self.nodes.values().filter(|node| !node.is_present());
-            Arc::make_mut(&mut self.authority).former_holders = removed.map(|node| node.id).collect();
-        }
-        if to.has(Change::WritablePaths) && !self.format.has(Change::WritablePaths) {
-            self.init_writable_paths();
-        }
-        if to.has(Change::KeptDefaults) && self.format < Format::OF_0_4 {
-            self.keep_defaults_of_format_12();
-        }
+        self.migrate(to, context.at);
         self.format = to;
         DONE
-    }
-
-    /// A spec of an older format does not show which keys its file set, so all of them keep their values. That includes
-    /// the copies that will still be used: those of running rollouts, and those that plans apply when they start.
-    fn keep_defaults_of_format_12(&mut self) {
-        for app in self.apps.values_mut() {
-            app.spec.upgrade.keep_defaults_of_format_12();
-        }
-        for rollout in self.rollouts.values_mut().filter(|rollout| !rollout.phase.is_terminal()) {
-            Arc::make_mut(rollout).spec.upgrade.keep_defaults_of_format_12();
-        }
-        for plan in self.plans.values_mut() {
-            if let Some(proposal) = &mut Arc::make_mut(plan).proposal {
-                Arc::make_mut(proposal).spec.upgrade.keep_defaults_of_format_12();
-            }
-        }
     }
 
     /// Also checked before the command enters the log, because daemons that cannot read the format stop at
@@ -328,7 +293,7 @@ impl ClusterState {
     /// The newest format that every node reads, if it is newer than the current one.
     #[must_use]
     pub fn next_format(&self) -> Option<Format> {
-        let common = self.present_nodes().map(|record| record.reads).min()?.writable();
+        let common = self.present_nodes().map(|record| record.reads).min()?;
         (common > self.format).then_some(common)
     }
 }

@@ -2,10 +2,10 @@
 
 use super::about::About;
 use super::{Context, DONE};
-use crate::format::Change;
 use crate::ids::{Digest, NodeId};
 use crate::state::command::Command;
 use crate::state::event::EventDetail;
+use crate::state::migrate::rules::Change;
 use crate::state::node::Certificate;
 use crate::state::rejection::Rejection;
 use crate::state::rotation::KeyCommand;

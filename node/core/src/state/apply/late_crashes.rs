@@ -2,11 +2,11 @@
 
 use super::about::About;
 use super::{Context, DONE};
-use crate::format::Change;
 use crate::ids::{AppName, NodeId, RolloutId};
 use crate::state::app::App;
 use crate::state::event::EventDetail;
 use crate::state::late_crash::{CrashReport, RepeatedCrash};
+use crate::state::migrate::rules::Change;
 use crate::state::rollout::Rollout;
 use crate::state::rollout_kind::RolloutKind;
 use crate::state::{ClusterState, Outcome};

@@ -1,6 +1,6 @@
 //! `ClusterState::apply`, the only place that changes the state. A rejected command changes nothing.
 
-mod about;
+pub(super) mod about;
 mod apps;
 mod attachments;
 mod blame;
@@ -8,7 +8,6 @@ mod catch_ups;
 mod cluster;
 mod decisions;
 mod drains;
-mod first;
 mod freezes;
 mod harms;
 mod https;
@@ -37,8 +36,10 @@ use super::event::{Event, EventDetail};
 use super::rejection::Rejection;
 use super::rollout::Plan;
 use super::{ClusterState, Outcome};
-use crate::format::{Change, FactOrText};
+use crate::format::FactOrText;
 use crate::ids::{CommandId, PlanId};
+use crate::state::migrate::first;
+use crate::state::migrate::rules::Change;
 use about::About;
 use jiff::Timestamp;
 use std::sync::Arc;

@@ -1,11 +1,12 @@
 //! Applies plans and the operator commands that control rollouts.
 
 use super::about::About;
-use super::{Context, DONE, first};
-use crate::format::Change;
+use super::{Context, DONE};
 use crate::ids::{NodeId, PlanId, RolloutId};
 use crate::state::command::Applied;
 use crate::state::event::EventDetail;
+use crate::state::migrate::first;
+use crate::state::migrate::rules::Change;
 use crate::state::rejection::{Rejection, RolloutAction};
 use crate::state::rollout::{
     AbortMode, Elapsed, HaltReason, LeftOut, NodeProgress, Notes, Paused, Phase, Plan, PlanStep, Rollout,
@@ -74,7 +75,7 @@ impl ClusterState {
             started_at: context.at,
             ended_at: None,
             tasks: Vec::new(),
-            failing_first: plan.kind().puts_failing_first(app, self.format),
+            failing_first: self.format.has(Change::FailingFirst) && plan.kind().puts_failing_first(app),
             watches_peers: self.format.has(Change::Peers),
             plan: Arc::clone(&plan),
         };

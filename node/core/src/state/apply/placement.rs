@@ -3,11 +3,11 @@
 use super::about::About;
 use super::identities::identity;
 use super::{Context, DONE};
-use crate::format::Change;
 use crate::ids::{AppName, NodeId, RolloutId};
 use crate::spec::{AppSpec, root_on};
 use crate::state::app::{App, Removal};
 use crate::state::event::EventDetail;
+use crate::state::migrate::rules::Change;
 use crate::state::node::{Membership, NodeRecord};
 use crate::state::rejection::Rejection;
 use crate::state::rollout::{LeftOut, Step};

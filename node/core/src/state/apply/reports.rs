@@ -1,7 +1,7 @@
 //! Applies node reports. A report is accepted only for the node's newest order (S4).
 
 use super::about::About;
-use super::{Context, DONE, first};
+use super::{Context, DONE};
 use crate::driver::Method;
 use crate::format::FactOrText;
 use crate::ids::{AppName, Generation, NodeId, RolloutId};
@@ -9,6 +9,7 @@ use crate::spec::Permanent;
 use crate::state::app::{Assignment, Order};
 use crate::state::command::{OrphanOutcome, Report};
 use crate::state::event::EventDetail;
+use crate::state::migrate::first;
 use crate::state::rejection::{Rejection, Superseded};
 use crate::state::release::RevisionId;
 use crate::state::rollout::{Cause, Failure, NodeProgress, Step};

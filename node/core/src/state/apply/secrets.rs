@@ -2,9 +2,9 @@
 
 use super::about::About;
 use super::{Context, DONE};
-use crate::format::Change;
 use crate::ids::{AppName, NodeId};
 use crate::state::event::EventDetail;
+use crate::state::migrate::rules::Change;
 use crate::state::rejection::Rejection;
 use crate::state::secret::{SealedFor, SecretVersion};
 use crate::state::{ClusterState, Outcome};
@@ -21,7 +21,7 @@ impl ClusterState {
         value: &[u8],
         keys: &BTreeMap<NodeId, Vec<u8>>,
     ) -> Outcome {
-        if !self.format.has(Change::Deploys) {
+        if !self.format.has(Change::EarlySecrets) {
             self.app(name)?;
         }
         // Never reused, even after the secret or the app is removed: a late `SealSecrets` may still refer to it.

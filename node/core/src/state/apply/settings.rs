@@ -2,10 +2,11 @@
 
 use super::Context;
 use crate::driver::Observation;
-use crate::format::{Change, FactOrText, Format};
+use crate::format::{FactOrText, Format};
 use crate::ids::{ReleaseVersion, RolloutId, SettingsId};
 use crate::state::ClusterState;
 use crate::state::app::{App, HistoryEntry, HostVariables, Instance};
+use crate::state::migrate::rules::Change;
 use crate::state::purpose::Purpose;
 use crate::state::release::RevisionId;
 use crate::state::rollout::{Because, Plan};
@@ -60,60 +61,13 @@ impl ClusterState {
         if rollout.plan.purpose != Purpose::CatchUp && app.current.as_ref() == Some(&revision) {
             let returns = rollout.plan.purpose == Purpose::Rollback;
             let by = Some(rollout.started_by.clone());
-            if self.format.has(Change::Secrets) && !app.committed.contains(&revision.version) {
+            if self.format.has(Change::VersionOrder) && !app.committed.contains(&revision.version) {
                 Arc::make_mut(&mut app.committed).push(revision.version.clone());
             }
             if returns && self.format.has(Change::RollbackTargets) {
                 app.forget_undone(&revision);
             }
             app.remember(HistoryEntry { revision, rollout: Some(id), by, at: context.at }, returns);
-        }
-    }
-
-    /// Reconstructs the order of versions from before format 11, as far as it is known: the releases pushed before the
-    /// current version, followed by the history.
-    pub(super) fn init_version_order(&mut self) {
-        for app in self.apps.values_mut() {
-            let Some(current) = &app.current else { continue };
-            let releases = self.releases.get(&current.name);
-            let pushed = |version| Some(releases?.get(version)?.pushed_at);
-            let mut before: Vec<_> = releases.into_iter().flat_map(BTreeMap::values).collect();
-            before.retain(|release| release.has_run && Some(release.pushed_at) < pushed(&current.version));
-            before.sort_by_key(|release| release.pushed_at);
-            let past = app.history.iter().map(|past| &past.revision.version);
-            let past: Vec<_> = past.chain([&current.version]).collect();
-            let before = before.into_iter().map(|release| &release.id.version);
-            let mut order: Vec<ReleaseVersion> = Vec::new();
-            for version in before.filter(|version| !past.contains(version)).chain(past.iter().copied()) {
-                if !order.contains(version) {
-                    order.push(version.clone());
-                }
-            }
-            app.committed = Arc::new(order);
-        }
-    }
-
-    /// Starts each app's history with the revision that is running when the format is raised.
-    pub(super) fn begin_history(&mut self, context: Context<'_>) {
-        for app in self.apps.values_mut() {
-            let variables =
-                HostVariables { since: context.at, by: SettingsId::UNNUMBERED, changed: BTreeSet::new() };
-            app.settings.insert(SettingsId::UNNUMBERED, Arc::new(app.spec.clone()));
-            app.variables.insert(SettingsId::UNNUMBERED, variables);
-            let running = app.rollout.and_then(|id| self.rollouts.get(&id));
-            let revision = running.map_or_else(|| app.current.clone(), |rollout| rollout.previous.clone());
-            let found =
-                revision.map(|revision| HistoryEntry { revision, rollout: None, by: None, at: context.at });
-            app.history = found.into_iter().collect();
-        }
-    }
-
-    /// Earlier formats changed the writable paths without new settings, so the applied ones count as deployed.
-    pub(super) fn init_writable_paths(&mut self) {
-        for app in self.apps.values_mut() {
-            for settings in app.settings.values_mut().filter(|settings| settings.paths != app.spec.paths) {
-                Arc::make_mut(settings).paths = app.spec.paths.clone();
-            }
         }
     }
 }

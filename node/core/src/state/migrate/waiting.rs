@@ -1,8 +1,9 @@
 //! What a daemon may do in a cluster whose format is too old to manage apps in.
 
-use crate::format::{Change, Format};
+use crate::format::Format;
 use crate::state::ClusterState;
 use crate::state::command::Command;
+use crate::state::migrate::rules::Change;
 use crate::state::node::NodeRecord;
 use crate::state::rejection::Rejection;
 

@@ -159,56 +159,11 @@ fn assert_digests(snapshot: &str, origin: Origin) {
 }
 
 #[test]
-fn scenarios_keep_their_digests_in_format_1() {
-    assert_digests("format_1", Origin::CreatedIn(Format::FIRST));
-}
-
-#[test]
-fn scenarios_keep_their_digests_in_format_11() {
-    assert_digests("format_11", Origin::CreatedIn(Format::OF_0_2));
-}
-
-#[test]
-fn scenarios_keep_their_digests_after_a_raise_to_format_11() {
-    assert_digests("format_1_raised_to_11", Origin::RaisedTo(Format::OF_0_2));
-}
-
-#[test]
-fn scenarios_keep_their_digests_in_format_12() {
-    assert_digests("format_12", Origin::CreatedIn(Format::OF_0_3));
-}
-
-#[test]
-fn scenarios_keep_their_digests_after_a_raise_to_format_12() {
-    assert_digests("format_1_raised_to_12", Origin::RaisedTo(Format::OF_0_3));
-}
-
-#[test]
-fn scenarios_keep_their_digests_in_format_13() {
-    assert_digests("format_13", Origin::CreatedIn(Format::OF_0_4));
-}
-
-#[test]
-fn scenarios_keep_their_digests_after_a_raise_to_format_13() {
-    assert_digests("format_1_raised_to_13", Origin::RaisedTo(Format::OF_0_4));
-}
-
-#[test]
-fn scenarios_keep_their_digests_in_format_14() {
-    assert_digests("format_14", Origin::CreatedIn(Format::OF_0_5));
-}
-
-#[test]
-fn scenarios_keep_their_digests_after_a_raise_to_format_14() {
-    assert_digests("format_1_raised_to_14", Origin::RaisedTo(Format::OF_0_5));
-}
-
-#[test]
 fn scenarios_keep_their_digests_in_format_15() {
-    assert_digests("format_15", Origin::CreatedIn(Format::OF_0_6));
+    assert_digests("format_15", Origin::CreatedIn(Format(15)));
 }
 
 #[test]
 fn scenarios_keep_their_digests_after_a_raise_to_format_15() {
-    assert_digests("format_1_raised_to_15", Origin::RaisedTo(Format::OF_0_6));
+    assert_digests("format_1_raised_to_15", Origin::RaisedTo(Format(15)));
 }

@@ -3,10 +3,10 @@
 use super::hosts::{Fault, Host, answer_all, parse};
 use super::transcript::Transcript;
 use crate::settings::raise_format;
-use crate::world::{World, app, node, spec, version};
+use crate::world::{FORMAT_1, World, app, node, spec, version};
 use relupd_core::clock::Monotonic;
 use relupd_core::duration;
-use relupd_core::format::{Change, Format};
+use relupd_core::format::Format;
 use relupd_core::rollout::arrange::Skips;
 use relupd_core::rollout::plan::{self, Draft, Goal};
 use relupd_core::rollout::reconciler::{Review, Timers};
@@ -208,11 +208,9 @@ impl Player {
         match self.origin {
             Origin::CreatedIn(format) => self.world = World::with_releases(format, spec, &versions),
             Origin::RaisedTo(format) => {
-                self.world = World::with_releases(Format::FIRST, spec, &versions);
+                self.world = World::with_releases(FORMAT_1, spec, &versions);
                 // A raise that skips format 13 would keep the old defaults, and the scripts show the current ones.
-                if format > Format::OF_0_4 {
-                    raise_format(&mut self.world, Format::OF_0_4);
-                }
+                raise_format(&mut self.world, Format(13));
                 raise_format(&mut self.world, format);
             }
         }
@@ -253,17 +251,13 @@ impl Player {
         skips.dead = dead.filter(|(node, _)| skips.requested.contains(node)).collect();
         let state = &self.world.state;
         let mut spec = state.apps[&app()].spec.clone();
-        if state.format.has(Change::FailingFirst) {
-            spec.upgrade.explicit = self.explicit;
-        }
+        spec.upgrade.explicit = self.explicit;
         let proposal = Proposal { spec, method: None, lifts: None };
         let draft = state.supposing(&proposal).and_then(|state| {
             let draft = plan::draft(&state, &app(), &Goal::Version(version(text)))?;
             Draft { proposal: Some(Arc::new(proposal)), ..draft }.arranged(&state, &skips)
         });
-        self.start_draft(
-            draft.and_then(|draft| state.refuse_newer(&draft.clone().into_command()).map(|()| draft)),
-        );
+        self.start_draft(draft);
         Some(())
     }
 

@@ -44,8 +44,7 @@ pub(super) fn decode_request(request: wire::JoinRequest) -> Result<JoinRequest, 
         sealing_key: SealingPublic::from_slice(&request.sealing_key)
             .map_err(|error| JoinError::BadRequest(error.to_string().into()))?,
         software_version: request.software_version,
-        // Versions that omit this field read the first format.
-        reads: Format(u16::try_from(request.reads).map_err(|_| malformed("format"))?).max(Format::FIRST),
+        reads: Format(u16::try_from(request.reads).map_err(|_| malformed("format"))?),
     })
 }
 

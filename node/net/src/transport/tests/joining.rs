@@ -78,7 +78,7 @@ fn details() -> JoinDetails {
         address: "127.0.0.2:7400".parse().unwrap(),
         labels: [("rack".to_owned(), "r1".to_owned())].into(),
         software_version: "0.1.0".to_owned(),
-        reads: Format::FIRST,
+        reads: Format::OLDEST_LIVE,
     }
 }
 

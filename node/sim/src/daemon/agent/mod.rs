@@ -87,7 +87,7 @@ impl Agent {
         monitor.liveness_changed(now, &liveness);
         let core = Core::new(me, spec.clone(), context.host_boot.clone(), entry, liveness, now);
         Self {
-            work: Work::new(core, state.format),
+            work: Work::new(core),
             running: None,
             monitor,
             gates: Gates::default(),

@@ -41,8 +41,8 @@ impl Driver {
 }
 
 impl SettingsSource for Backend {
-    fn start_settings(&self, id: SettingsId) -> Result<Option<StartSettings>, DriverError> {
-        Ok(Some(StartSettings { id, ..StartSettings::default() }))
+    fn start_settings(&self, id: SettingsId) -> Result<StartSettings, DriverError> {
+        Ok(StartSettings { id, ..StartSettings::default() })
     }
 }
 

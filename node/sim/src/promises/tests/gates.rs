@@ -1,7 +1,6 @@
 //! The promise `gates`.
 
 use super::*;
-use relupd_core::format::Format;
 use relupd_core::gates::{Activity, Cause, Crashes, Rates, Sample, Signature, Subject};
 use relupd_core::spec::{GateAction, Gates, Signal};
 use relupd_core::state::finding::Finding;
@@ -22,7 +21,7 @@ fn a_crash_is_beyond_doubt_only_if_it_is_new_repeats_and_has_a_baseline() {
         evidence.switch(&Activity::Running(version("1.0.0")));
         evidence.add(&baseline);
         let releases = [release("1.0.0"), release("2.0.0")];
-        let subject = Subject::new(ROLLOUT, releases, &samples::spec(), Format::NEWEST);
+        let subject = Subject::new(ROLLOUT, releases, &samples::spec());
         evidence.switch(&Activity::Trial(Arc::new(subject)));
         for _ in 0..samples {
             evidence.add(&sample(2, "2.0.0"));

@@ -125,7 +125,6 @@ struct Working {
 impl Working {
     fn new(case: Case) -> Self {
         let script = Script::new(case);
-        let format = script.state().format;
         let core = Core::new(
             node(2),
             script.case.app.spec.clone(),
@@ -134,7 +133,7 @@ impl Working {
             script.case.liveness.clone(),
             script.case.memory.health_from,
         );
-        Self { script, work: Work::new(core, format) }
+        Self { script, work: Work::new(core) }
     }
 
     fn polls(&mut self) -> NextTask {

@@ -2,7 +2,6 @@ use super::{BAKE, Case, ROLLOUT, at, healthy};
 use crate::agent::action::{Action, Attempt};
 use crate::agent::decide::{Input, activity, decide};
 use crate::agent::ledger::TrialProgress;
-use crate::format::Format;
 use crate::gates::{Activity, Judgement};
 use crate::ids::RolloutId;
 use crate::samples::{boot, node, version};
@@ -48,7 +47,7 @@ fn a_gate_fails_a_node_until_the_commit_is_decided() {
 }
 
 #[test]
-fn only_a_new_revision_is_judged_and_only_in_format_12() {
+fn only_a_new_revision_is_judged() {
     let changes: [fn(&mut Case); 4] = [
         |case| Arc::make_mut(&mut case.rollout.plan).purpose = Purpose::Rollback,
         |case| Arc::make_mut(&mut case.rollout.plan).purpose = Purpose::CatchUp,
@@ -60,8 +59,6 @@ fn only_a_new_revision_is_judged_and_only_in_format_12() {
         change(&mut case);
         assert_eq!(case.name(), "Healthy");
     }
-    let case = failing(baked());
-    assert_eq!(super::name(&decide(&Input { format: Format::OF_0_2, ..case.input() })), "Healthy");
 }
 
 #[test]

@@ -322,7 +322,6 @@ impl Case {
                 crate::instance::Contact::Normal,
                 &self.health,
             ),
-            format: crate::format::Format::NEWEST,
             judgement: self.judgement.as_ref(),
             waits_for_catch_up: false,
             node: node(2),

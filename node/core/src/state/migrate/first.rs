@@ -1,20 +1,20 @@
 //! The text that format 1 stores. Every daemon writes it into its own copy of the state, and the copies must be
-//! identical (S8), so these strings must not change while any cluster uses format 1. `crate::words` has the messages
+//! identical (S8), so these strings must never change. `crate::words` has the messages
 //! for display.
 
-use super::about::About;
 use crate::driver::RollbackStrategy;
 use crate::duration;
 use crate::format::FactOrText;
 use crate::state::actor::Actor;
 use crate::state::app::Order;
+use crate::state::apply::about::About;
 use crate::state::command::TurnLoss;
 use crate::state::event::{Answer, Ending, EventDetail};
 use crate::state::rejection::{BadToken, SpecLock};
 use crate::state::rollout::{AbortMode, Cause, Failure, HaltReason, LeftOut, Stage};
 use std::time::Duration;
 
-pub(super) fn event(about: &About<'_>, what: &EventDetail) -> String {
+pub(in crate::state) fn event(about: &About<'_>, what: &EventDetail) -> String {
     let app = about.app.map(ToString::to_string).unwrap_or_default();
     let rollout = about.rollout.map(|rollout| rollout.to_string()).unwrap_or_default();
     match what {
@@ -124,7 +124,7 @@ fn answer(answer: &Answer) -> String {
     }
 }
 
-pub(super) fn failure(failure: &Failure) -> String {
+pub(in crate::state) fn failure(failure: &Failure) -> String {
     match failure {
         Failure::Install { reason } => format!("installation failed: {}", said(reason)),
         Failure::Verify { reason } => format!("verification failed: {}", said(reason)),
@@ -136,7 +136,7 @@ pub(super) fn failure(failure: &Failure) -> String {
     }
 }
 
-pub(super) fn another_vm(_: &Cause) -> String {
+pub(in crate::state) fn another_vm(_: &Cause) -> String {
     "it lives another life than the one that was judged healthy".to_owned()
 }
 
@@ -169,7 +169,7 @@ const fn abort(mode: AbortMode) -> &'static str {
     }
 }
 
-pub(super) fn actor(actor: &Actor) -> String {
+pub(in crate::state) fn actor(actor: &Actor) -> String {
     match actor {
         Actor::Operator(name) => name.clone(),
         Actor::Local { uid, .. } => format!("uid {uid} (local)"),
@@ -178,7 +178,7 @@ pub(super) fn actor(actor: &Actor) -> String {
     }
 }
 
-pub(super) fn bad_token(reason: &BadToken) -> String {
+pub(in crate::state) fn bad_token(reason: &BadToken) -> String {
     match reason {
         BadToken::Unknown => "it is not known here: forged, of another cluster, or long expired",
         BadToken::Expired => "it has expired",
@@ -188,13 +188,13 @@ pub(super) fn bad_token(reason: &BadToken) -> String {
     .to_owned()
 }
 
-pub(super) fn spec_lock(lock: &SpecLock) -> String {
+pub(in crate::state) fn spec_lock(lock: &SpecLock) -> String {
     match lock {
         SpecLock::Installed => "while instances of it are installed".to_owned(),
     }
 }
 
-pub(super) fn left_out(reason: &LeftOut) -> String {
+pub(in crate::state) fn left_out(reason: &LeftOut) -> String {
     match reason {
         LeftOut::Removed => "removed from the cluster".to_owned(),
         // This never occurs in format 1.
