@@ -5,6 +5,7 @@ pub mod downtime;
 mod json;
 pub mod quorum;
 mod time;
+pub mod version;
 
 mod generated {
     include!(concat!(env!("OUT_DIR"), "/relupd.rs"));

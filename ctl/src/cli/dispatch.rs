@@ -50,6 +50,9 @@ async fn dispatch(command: Command, global: Global, named_app: Option<String>) -
         Command::Web(args) => Box::pin(web::run(args, scope.connect().await?)).await,
         Command::Notify(command) => notify::run(command, &scope.connect().await?).await,
         Command::Operator(command) => Box::pin(operator::run(command, &scope)).await,
+        Command::Node(command @ node::Command::Remove(_)) => {
+            node::run(command, &scope.connect_to_any_version().await?).await
+        }
         Command::Node(command) => node::run(command, &scope.connect().await?).await,
         Command::Release(command) => release::run(command, &scope.connect().await?).await,
         Command::App(app::Command::Setup(args)) => app::setup::run(args, scope.global.output),

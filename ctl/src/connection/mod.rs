@@ -9,6 +9,7 @@ pub(crate) mod status;
 pub(crate) mod stored_spec;
 mod target;
 mod tunnel;
+pub(crate) mod version;
 
 pub(crate) use remote::Remote;
 pub(crate) use target::{DEFAULT_SOCKET, Target, TargetArgs, shell_word};
@@ -20,6 +21,7 @@ use crate::output::OutputFormat;
 use hyper_util::rt::TokioIo;
 use relupd_core::{bail, message};
 use relupd_proto::api::v1;
+use relupd_proto::version::is_too_old;
 use remote::Channels;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -64,7 +66,7 @@ async fn connect_socket(path: &Path) -> anyhow::Result<Channel> {
         async move { UnixStream::connect(path).await.map(TokioIo::new) }
     });
     // HTTP/2 needs a name; it is never looked up.
-    let endpoint = Endpoint::from_static("http://relupd.local");
+    let endpoint = Endpoint::from_static("http://relupd.local").user_agent(version::user_agent())?;
     Ok(endpoint.connect_with_connector(connector).await?)
 }
 
@@ -73,6 +75,8 @@ async fn connect_socket(path: &Path) -> anyhow::Result<Channel> {
 pub(crate) struct Session {
     target: Target,
     channels: Channels,
+    /// What a remote daemon has sent when the identity was last refreshed.
+    daemon_version: Option<String>,
     pub(crate) format: OutputFormat,
     pub(crate) verbose: bool,
     /// As given with --timeout.
@@ -80,6 +84,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
+    /// Connects to a daemon of any version. Most commands go on with [`Self::require_supported`].
     pub(crate) async fn open(
         target: Target,
         format: OutputFormat,
@@ -87,7 +92,7 @@ impl Session {
         timeout: Option<Duration>,
     ) -> anyhow::Result<Self> {
         let channels = target.connect().await?;
-        let mut session = Self { target, channels, format, verbose, timeout };
+        let mut session = Self { target, channels, daemon_version: None, format, verbose, timeout };
         if let Some(warning) = session.refresh_identity().await? {
             format.note(warning);
         }
@@ -129,7 +134,9 @@ impl Session {
         if voters.iter().any(|voter| voter.id == cluster.this_node) {
             return None;
         }
-        let addresses = voters.into_iter().map(|voter| voter.address).collect();
+        // A daemon that is too old would ignore the limits of a new key.
+        let supported = voters.into_iter().filter(|voter| !is_too_old(&voter.daemon_version));
+        let addresses = supported.map(|voter| voter.address).collect();
         let target = Target::Remote(Box::new(Remote { addresses, context: None, ..(**remote).clone() }));
         Some(Self { channels: target.connect().await.ok()?, target, ..self.clone() })
     }

@@ -1,6 +1,6 @@
 //! Keeps an operator's identity up to date: its certificate, and the CAs that it trusts.
 
-use super::{Remote, Session, Target, answer};
+use super::{Remote, Session, Target, answer, version};
 use crate::error::describe;
 use crate::error::exit::{self, ServerError};
 use crate::error::suggestions::elsewhere;
@@ -18,14 +18,17 @@ use x509_parser::pem::parse_x509_pem;
 const REQUESTS: usize = 3;
 
 impl Session {
-    /// Never fails the user's command, because the present certificate still works. Returns a warning instead.
+    /// Updates the identity and the context from the daemon, and records its version. A failure is returned as a warning,
+    /// because the present certificate still works.
     pub(crate) async fn refresh_identity(&mut self) -> Result<Option<Message>, ServerError> {
         let mut operators = self.operators();
         let Target::Remote(remote) = &mut self.target else { return Ok(None) };
-        let caller = match answer(operators.get_caller(v1::GetCallerRequest {}).await) {
+        let result = operators.get_caller(v1::GetCallerRequest {}).await;
+        self.daemon_version = version::sent_with(&result);
+        let caller = match answer(result) {
             Ok(caller) => caller,
             Err(error) if error.has_code(exit::CERTIFICATE_REFUSED) => return Err(error),
-            // The command's own request reports it. Daemons before 0.3.0 lack this call.
+            // The command's own request reports it.
             Err(_) => return Ok(None),
         };
         remote.follow(&caller.routes, self.format);

@@ -32,7 +32,7 @@ pub(super) fn node(number: u8) -> v1::Node {
         name: format!("web-{number}"),
         address: format!("10.0.0.{}:7400", number + 6),
         labels: [("role".to_owned(), "web".to_owned())].into(),
-        daemon_version: "0.2.0-1".to_owned(),
+        daemon_version: "0.6.0-1".to_owned(),
         raft_role: v1::RaftRole::Voter.into(),
         leader: number == 1,
         liveness: v1::Liveness::Alive.into(),

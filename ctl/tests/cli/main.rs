@@ -14,3 +14,4 @@ mod settings;
 mod target;
 mod terminal;
 mod tour;
+mod versions;

@@ -187,8 +187,8 @@ async fn operators_are_added_listed_and_revoked() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_are_shown_and_repaired() {
     let upgrade = v1::HostUpgrade {
-        from: "0.1.0-1".to_owned(),
-        to: "0.2.0-1".to_owned(),
+        from: "0.5.0-1".to_owned(),
+        to: "0.6.0-1".to_owned(),
         phase: v1::HostUpgradePhase::Installed.into(),
         ..Default::default()
     };

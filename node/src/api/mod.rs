@@ -15,6 +15,7 @@ mod resolve;
 mod server;
 mod service;
 mod streaming;
+mod version;
 mod view;
 
 pub use server::{ServeError, bind_unix, serve_consoles, serve_tls, serve_unix};

@@ -5,6 +5,7 @@ use super::caller::{ClientCertificate, Peer};
 use super::context::ApiContext;
 use super::control::ControlPlane;
 use super::service::{console_routes, routes};
+use super::version::with_versions;
 use rustls::ServerConfig;
 use std::collections::HashMap;
 use std::fs::{self, Permissions};
@@ -139,7 +140,7 @@ where
     let context = ApiContext::new(control, own_uid, stop.clone());
     let serving = server
         .http2_keepalive_interval(Some(KEEPALIVE))
-        .add_routes(recorded(routes(&context), context.clone()))
+        .add_routes(with_versions(recorded(routes(&context), context.clone())))
         .serve_with_incoming_shutdown(ReceiverStream::new(connections), stop.clone().cancelled_owned());
     let (served, _) = tokio::join!(serving, stop.run_until_cancelled(accepting));
     Ok(served?)

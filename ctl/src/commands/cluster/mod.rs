@@ -189,7 +189,12 @@ pub(crate) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit>
     {
         return crate::hosts::backup::take(&remote, file, keys, scope.global.output).await;
     }
-    let session = scope.connect().await?;
+    let session = match command {
+        Command::Upgrade(_) | Command::Backup { .. } | Command::Status { .. } => {
+            scope.connect_to_any_version().await?
+        }
+        _ => scope.connect().await?,
+    };
     match command {
         Command::Ca => ca::show(&session).await?,
         Command::RotateCa(args) => return ca::rotate(args, session).await,

@@ -1,10 +1,23 @@
 //! Decides which cluster the hosts belong to, and which of them setup may change.
 
 use super::request::Request;
+use crate::connection::version::too_old;
 use crate::hosts::facts::{Facts, Status};
 use crate::ssh::Host;
 use relupd_core::{Message, ensure, message};
+use relupd_proto::version::is_too_old;
 use std::cmp::Reverse;
+
+/// Fails if a host has a package from before the previous release. setup runs each host's own relupctl.
+pub(super) fn require_supported(hosts: &[(Host, Facts)]) -> Result<(), Message> {
+    for (host, facts) in hosts {
+        if let Some(version) = facts.package.as_deref().filter(|version| is_too_old(version)) {
+            let hint = "on a host that is in no cluster, install the new package with apt-get";
+            return Err(too_old(&host.to_string(), version).with_hint(hint));
+        }
+    }
+    Ok(())
+}
 
 pub(super) fn cluster_of(request: &Request<'_>, hosts: &[(Host, Facts)]) -> anyhow::Result<Option<Status>> {
     let mut members: Vec<_> =

@@ -88,6 +88,7 @@ pub(crate) fn make(
         let addresses = Vec::from_iter(facts.addresses.iter().map(|address| address.net));
         seen.insert((facts.hostname.clone(), addresses))
     });
+    members::require_supported(&hosts)?;
     let mut cluster = members::cluster_of(request, &hosts)?;
     let mut signs = SignsOfLife::new();
     if let Some(cluster) = &cluster {
@@ -593,6 +594,14 @@ mod tests {
             |old| last_host(Request { named: &named, ..Request::default() }, vec![led(host(1, "A")), old]);
         assert!(plan(host(9, "A")).contains("run `relupctl setup h9`"));
         assert!(plan(led(host(9, "A"))).contains("disagree about the cluster's members"));
+    }
+
+    #[test]
+    fn a_host_from_before_the_previous_release_has_to_be_upgraded_first() {
+        let mut old = led(host(1, "A"));
+        old.1.package = Some("0.5.0-1".to_owned());
+        let error = last_host(Request::default(), vec![old]);
+        assert!(error.starts_with("h1 runs relupd 0.5.0-1") && error.contains("cluster upgrade"), "{error}");
     }
 
     #[test]

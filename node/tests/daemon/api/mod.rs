@@ -6,6 +6,7 @@ mod daemon;
 mod errors;
 mod push;
 mod rollouts;
+mod versions;
 #[path = "../../../core/tests/rollout/world.rs"]
 #[allow(dead_code, unreachable_pub, unused_imports, reason = "shared with the scenarios of the rollout core")]
 mod world;

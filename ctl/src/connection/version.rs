@@ -1,0 +1,78 @@
+//! Tells the daemon relupctl's version, and refuses a daemon that is too old.
+
+use super::{Session, Target};
+use crate::error::exit::ServerError;
+use relupd_core::{Message, message};
+use relupd_proto::api::v1;
+use relupd_proto::version::{AGENT_PREFIX, DAEMON_KEY, OLDEST_SUPPORTED, is_too_old};
+use std::time::Duration;
+use tokio::time::timeout;
+use tonic::{Response, Status};
+
+/// A daemon on this host that takes longer is stuck. The command's own request reports that, within its own time limit.
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) fn user_agent() -> String {
+    format!("{AGENT_PREFIX}{}", env!("CARGO_PKG_VERSION"))
+}
+
+/// The version that the daemon has sent with a response or an error.
+pub(super) fn sent_with<T>(result: &Result<Response<T>, Status>) -> Option<String> {
+    let metadata = match result {
+        Ok(response) => response.metadata(),
+        Err(status) => status.metadata(),
+    };
+    Some(metadata.get(DAEMON_KEY)?.to_str().ok()?.to_owned())
+}
+
+/// Says that a daemon is older than the previous release, and how to upgrade it. `place` names its host.
+pub(crate) fn too_old(place: &str, version: &str) -> Message {
+    let own = env!("CARGO_PKG_VERSION");
+    message!(
+        "{place} runs relupd {version}, but relupctl {own} needs {OLDEST_SUPPORTED} or newer";
+        hint: "install relupd {own} with `relupctl cluster upgrade PACKAGE`; until then, use the relupctl on that host"
+    )
+}
+
+impl Session {
+    /// Returns the session, unless its daemon is older than the previous release.
+    pub(crate) async fn require_supported(self) -> anyhow::Result<Self> {
+        let Some(version) = self.find_version().await?.filter(|version| is_too_old(version)) else {
+            return Ok(self);
+        };
+        let refusal = match self.target {
+            Target::Remote(_) => too_old("the connected node", &version),
+            Target::Socket(_) => too_old("this host", &version)
+                .with_hint("for the local cluster of a project, run `relupctl local stop` instead"),
+        };
+        Err(refusal.into())
+    }
+
+    /// The daemon's version, if it can be known. Over a network, this costs a request only if the daemon does not send it.
+    async fn find_version(&self) -> Result<Option<String>, ServerError> {
+        let sent = match self.target {
+            Target::Remote(_) => self.daemon_version.clone(),
+            Target::Socket(_) => {
+                let asked =
+                    timeout(LOCAL_TIMEOUT, self.operators().get_caller(v1::GetCallerRequest {})).await;
+                let Ok(result) = asked else { return Ok(None) };
+                sent_with(&result)
+            }
+        };
+        if sent.is_some() {
+            return Ok(sent);
+        }
+        match self.cluster().get_status(v1::GetStatusRequest::default()).await {
+            Ok(status) => Ok(status.into_inner().cluster.and_then(version_of_this_node)),
+            Err(status) if ServerError::is_transient(&status) => Err(status.into()),
+            // The daemon refuses this caller, which the command's own request reports.
+            Err(_) => Ok(None),
+        }
+    }
+}
+
+/// The version of the node that has sent the status. `None` outside a cluster.
+fn version_of_this_node(cluster: v1::ClusterStatus) -> Option<String> {
+    let v1::ClusterStatus { nodes, this_node, .. } = cluster;
+    nodes.into_iter().find(|node| node.id == this_node).map(|node| node.daemon_version)
+}
