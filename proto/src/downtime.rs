@@ -39,13 +39,10 @@ impl Instance {
         !self.drained && self.run_state() == RunState::Up && self.health() == Health::Healthy
     }
 
-    /// Whether its host serves the app itself. Daemons before 0.6.0 report only the instance's health.
+    /// Whether its host serves the app itself.
     #[must_use]
     pub fn serves(&self) -> bool {
-        match self.service() {
-            Service::Unspecified => self.is_healthy(),
-            service => service == Service::Serves,
-        }
+        self.service() == Service::Serves
     }
 
     /// An unhealthy or unreachable instance may still respond to some requests.
@@ -106,6 +103,7 @@ mod tests {
                 settled: "1.0.0".to_owned(),
                 run_state: run_state.into(),
                 health: health.into(),
+                service: if health == Health::Healthy { Service::Serves } else { Service::NotServing }.into(),
                 ..Instance::default()
             });
             let app = App { running: true, instances: instances.collect(), ..App::default() };

@@ -6,7 +6,6 @@ use crate::scope::since::since_now;
 use crate::view::event::{access_lines, event_line};
 use clap::Args;
 use jiff::Timestamp;
-use relupd_core::bail;
 use relupd_proto::api::v1;
 
 #[derive(Debug, Args)]
@@ -52,12 +51,7 @@ async fn print_access(args: EventsArgs, session: &Session) -> anyhow::Result<()>
         node: args.node.unwrap_or_default(),
         since: args.since.map(relupd_proto::time),
     };
-    let list = match session.events().list_access(request).await {
-        Err(status) if status.code() == tonic::Code::Unimplemented => {
-            bail!("the daemon does not support --access"; hint: "upgrade relupd")
-        }
-        listed => answer(listed)?,
-    };
+    let list = answer(session.events().list_access(request).await)?;
     session.format.note_unanswered(&list.unanswered);
     session.format.print(&list, access_lines)
 }

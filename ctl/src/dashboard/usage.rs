@@ -6,7 +6,6 @@ use crate::error::describe;
 use crate::output::human::{self, number};
 use crate::view::site::failed_percent;
 use askama::Template;
-use relupd_core::message;
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,9 +63,6 @@ pub(super) async fn follow(
         let request = v1::GetUsageRequest { app: app.to_owned() };
         let usage = match timeout(INTERVAL, session.usage().get_usage(request)).await {
             Err(_) => Usage::Unknown("the node does not respond".to_owned()),
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Usage::Unknown(
-                message!("this version of relupd does not report usage"; hint: "upgrade relupd").line(),
-            ),
             Ok(response) => match answer(response) {
                 Ok(found) => Usage::Known(found),
                 Err(error) => Usage::Unknown(describe(&anyhow::Error::from(error)).line()),
@@ -94,7 +90,7 @@ impl Usage {
                 (totals(&Vec::from_iter(own.iter().filter_map(|one| one.usage))), coverage(&own))
             }
         };
-        // Daemons before 0.5.0 only report what the instances have seen.
+        // Without the proxy, only what the instances have seen is known.
         let mut values = vec![("Requests", rate), ("5xx responses", failed)];
         if let Some(traffic) = &app.traffic {
             values = of_visitors(traffic);

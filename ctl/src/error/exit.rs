@@ -72,8 +72,6 @@ pub(crate) struct ServerError {
     /// `None` if no daemon responded.
     pub(crate) code: Option<String>,
     pub(crate) message: Message,
-    /// The daemon is too old to know the request.
-    pub(crate) is_unsupported: bool,
 }
 
 impl ServerError {
@@ -101,12 +99,12 @@ impl From<Status> for ServerError {
             if status.code() == tonic::Code::PermissionDenied {
                 suggestions::mark_refusal(&message);
             }
-            return Self { code, message, is_unsupported: false };
+            return Self { code, message };
         }
         if let Some(alert) = alert(&status) {
             let message = refusal(&alert);
             suggestions::mark_refusal(&message);
-            return Self { code: Some(CERTIFICATE_REFUSED.to_owned()), message, is_unsupported: false };
+            return Self { code: Some(CERTIFICATE_REFUSED.to_owned()), message };
         }
         let message = match status.code() {
             // With TLS 1.3, a client only learns after the handshake that its certificate was rejected.
@@ -114,15 +112,10 @@ impl From<Status> for ServerError {
                 "the daemon closed the connection: it is stopping, or your certificate is revoked or expired";
                 hint: "{}", suggestions::elsewhere("ask an admin to check `relupctl operator list`")
             ),
-            tonic::Code::Unimplemented => {
-                message!(
-                    "the daemon does not support this command"; hint: "upgrade relupd, or use another node"
-                )
-            }
             // The connection broke, or something that is not relupd answered.
             code => message!("no response from the daemon ({code}): {}", status.message()),
         };
-        Self { code, message, is_unsupported: status.code() == tonic::Code::Unimplemented }
+        Self { code, message }
     }
 }
 

@@ -66,11 +66,6 @@ pub(crate) fn describe(error: &anyhow::Error) -> Message {
     hinted.hints().map(masked).fold(masked(&texts.join(": ")).into(), Message::with_hint)
 }
 
-/// Whether a daemon is too old to know the request.
-pub(crate) fn is_unsupported(error: &anyhow::Error) -> bool {
-    error.chain().any(|link| link.downcast_ref::<ServerError>().is_some_and(|error| error.is_unsupported))
-}
-
 /// Formats an error as JSON.
 pub(crate) fn json(error: &anyhow::Error) -> String {
     #[derive(Serialize)]
@@ -154,13 +149,5 @@ mod tests {
             json(&message!("no app {:?}", "a; hint: b"; hint: "apply it").into()),
             r#"{"error":{"code":"error","message":"no app \"a, hint: b\"; hint: apply it","hints":["apply it"]}}"#
         );
-    }
-
-    #[test]
-    fn only_an_unknown_request_counts_as_unsupported() {
-        let of =
-            |status| is_unsupported(&anyhow::Error::new(ServerError::from(status)).context("cannot ask"));
-        assert!(of(tonic::Status::unimplemented("")));
-        assert!(!of(tonic::Status::unavailable("the daemon does not support this command")));
     }
 }

@@ -10,7 +10,7 @@ use crate::project::versions::Versions;
 use ipnet::IpNet;
 use jiff::Timestamp;
 use relupd_core::spec::{AppSpec, HostSetup};
-use relupd_core::{Message, bail, ensure, frozen_text, message};
+use relupd_core::{Message, bail, ensure, message};
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -138,17 +138,11 @@ pub(crate) struct Status {
     pub(crate) nodes: Vec<Node>,
     #[serde(default)]
     pub(crate) removed: bool,
-    #[serde(default)]
-    pub(crate) notes: Vec<String>,
 }
 
 impl Status {
     pub(crate) fn has_node(&self, id: &str) -> bool {
         self.nodes.iter().any(|node| node.id == id)
-    }
-
-    fn is_removed(&self) -> bool {
-        self.removed || self.notes.iter().any(|note| frozen_text::says_host_was_removed(note))
     }
 }
 
@@ -210,7 +204,7 @@ impl Facts {
             addresses,
             package: fact("package").strip_prefix("installed ").map(str::to_owned),
             configured,
-            was_removed: status.as_ref().is_some_and(Status::is_removed),
+            was_removed: status.as_ref().is_some_and(|status| status.removed),
             waits_for_address: is_silent,
             status,
             configuration: fact("configuration").to_owned(),
@@ -500,11 +494,7 @@ mod tests {
         let status = |more: &str| {
             format!(r#"{{"cluster_id":"","this_node":"1","leader":"","as_of_index":0,"nodes":[],{more}}}"#)
         };
-        for (more, was_removed) in [
-            (r#""removed":true"#, true),
-            (r#""notes":["this host was removed from its cluster. Its apps run on."]"#, true),
-            (r#""notes":["this host is in no cluster"]"#, false),
-        ] {
+        for (more, was_removed) in [(r#""removed":true"#, true), (r#""removed":false"#, false)] {
             assert_eq!(inspect(&[("status", &status(more))]).unwrap().was_removed, was_removed, "{more}");
         }
         let stopped = |listen| inspect(&[("identity", "identity.json"), ("configuration", listen)]);

@@ -6,8 +6,8 @@ pub(crate) mod human;
 pub(crate) mod log_line;
 pub(crate) mod progress;
 
+use crate::error::describe;
 use crate::error::suggestions::on_this_cluster;
-use crate::error::{describe, is_unsupported};
 use comfy_table::{Cell, ColumnConstraint, ContentArrangement, LineStyle, TableStyle, Width};
 use relupd_core::Message;
 use relupd_core::words::is_display_control;
@@ -56,14 +56,9 @@ impl OutputFormat {
         self.progress(&on_this_cluster(&note.into().lines("")));
     }
 
-    /// Like `.ok()`, but warns of the error. `what` says what failed, as in "cannot list the peers". A daemon that is too
-    /// old for the request has nothing to report, so that is no failure.
+    /// Like `.ok()`, but warns of the error. `what` says what failed, as in "cannot list the peers".
     pub(crate) fn ok_or_warn<T>(self, result: Result<T, impl Into<anyhow::Error>>, what: &str) -> Option<T> {
-        let warn = |error: &anyhow::Error| {
-            if !is_unsupported(error) {
-                self.note(describe(error).context(format!("warning: {what}")));
-            }
-        };
+        let warn = |error: &anyhow::Error| self.note(describe(error).context(format!("warning: {what}")));
         result.map_err(Into::into).inspect_err(warn).ok()
     }
 

@@ -6,7 +6,7 @@ use crate::project::git::{Ancestry, Git};
 use crate::prompt::risk::Risk;
 use crate::view::rollout::CLUSTER;
 use relupd_core::ids::AppName;
-use relupd_core::{Message, ensure, frozen_text, message};
+use relupd_core::{Message, ensure, message};
 use relupd_proto::api::v1;
 use std::time::Duration;
 
@@ -158,11 +158,10 @@ impl Deployed {
     }
 }
 
-/// The history names a caller on a local socket differently, so only the uid identifies them.
+/// Whether the caller deployed the revision. The history names a caller on a local socket differently, so only the uid
+/// identifies them.
 fn is_by(revision: &v1::PastPair, caller: &v1::GetCallerResponse) -> bool {
-    let author_uid = revision.by_local_uid.or_else(|| frozen_text::local_uid(&revision.by));
-    let caller_uid = caller.local_uid.or_else(|| frozen_text::local_uid(&caller.name));
-    revision.by == caller.name || (caller_uid.is_some() && caller_uid == author_uid)
+    revision.by == caller.name || (caller.local_uid.is_some() && caller.local_uid == revision.by_local_uid)
 }
 
 /// `completed` has the newest rollout first. Those that only changed settings after the rollback are passed over.
@@ -269,7 +268,6 @@ mod tests {
             |by: &str, by_local_uid| v1::PastPair { by: by.to_owned(), by_local_uid, ..Default::default() };
         assert!(is_by(&revision("root", Some(0)), &caller("root at web-1", Some(0))));
         assert!(!is_by(&revision("root", Some(0)), &caller("ada at web-1", Some(1000))));
-        assert!(is_by(&revision("uid 10 (local)", None), &caller("uid 10 on web-1", None)));
-        assert!(!is_by(&revision("uid 10 (local)", None), &caller("uid 100 on web-1", None)));
+        assert!(!is_by(&revision("ada", None), &caller("bob", None)));
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 /// How long requests are counted after a rollback.
 const OBSERVATION: Duration = Duration::from_secs(10);
 
-/// What stays applied under this version, or the current one if it is empty. Older daemons cannot tell.
+/// Describes the migrations that stay applied under this version, or under the current one if it is empty.
 pub(crate) async fn kept_under(
     session: &Session,
     app: &str,
@@ -26,9 +26,9 @@ pub(crate) async fn kept_under(
     }
 }
 
-/// After a failed first deploy, the app has no current version, which makes the request invalid.
+/// Whether the app has no current version, as after a failed first deploy. That makes the request invalid.
 fn has_nothing_to_compare(error: &ServerError) -> bool {
-    error.is_unsupported || error.has_code("invalid")
+    error.has_code("invalid")
 }
 
 /// Health checks rarely use the tables that a migration has changed, so only real requests can show a failure.

@@ -43,21 +43,11 @@ pub(crate) async fn create(
             hint: "check `relupctl status`, or raise --timeout"
         ),
     };
-    match &created.plan {
-        None if request.run_tasks => {
-            bail!(
-                "this deploy needs no rollout, so no task was run and nothing was applied";
-                hint: "deploy without --run-tasks, then run `relupctl restart {} --run-tasks`", request.app
-            )
-        }
-        Some(plan) if request.run_tasks && plan.tasks.is_empty() => {
-            bail!("the daemon does not support --run-tasks"; hint: "upgrade relupd")
-        }
-        // An older daemon ignores these fields, and plans a plain rollback.
-        Some(plan) if selects_rollback(&request) && plan.rollback_settings.is_none() => {
-            bail!("the daemon does not support --to, --settings and --keep-settings"; hint: "upgrade relupd")
-        }
-        Some(_) | None => {}
+    if created.plan.is_none() && request.run_tasks {
+        bail!(
+            "this deploy needs no rollout, so no task was run and nothing was applied";
+            hint: "deploy without --run-tasks, then run `relupctl restart {} --run-tasks`", request.app
+        );
     }
     let Some(plan) = &mut created.plan else { return Ok((created, None)) };
     let incomplete = tokio::select! {
@@ -68,11 +58,6 @@ pub(crate) async fn create(
         )),
     };
     Ok((created, incomplete))
-}
-
-fn selects_rollback(request: &v1::CreatePlanRequest) -> bool {
-    request.goal() == v1::PlanGoal::Earlier
-        && (request.keep_settings || !request.version.is_empty() || !request.settings.is_empty())
 }
 
 /// Polls the nodes that are still fetching or checking the release, until they have run every check.

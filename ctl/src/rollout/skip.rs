@@ -3,9 +3,8 @@
 use crate::connection::{Session, answer, present};
 use crate::prompt::risk::Risk;
 use clap::Args;
-use relupd_core::format::Change;
+use relupd_core::message;
 use relupd_core::spec::AppSpec;
-use relupd_core::{ensure, message};
 use relupd_proto::api::v1;
 
 #[derive(Clone, Debug, Default, Args)]
@@ -56,15 +55,6 @@ impl SkipArgs {
     ) -> anyhow::Result<Option<Risk>> {
         let status = answer(session.cluster().get_status(v1::GetStatusRequest::default()).await)?;
         let cluster = present(status.cluster)?;
-        let needs = Change::SkippedNodes.since();
-        if cluster.format < needs.0.into() {
-            ensure!(
-                self.nodes.is_empty(),
-                "--skip-node needs format {needs}";
-                hint: "upgrade relupd on every host, then run `relupctl cluster raise-format`"
-            );
-            return Ok(None);
-        }
         let mut named = Vec::new();
         for node in &self.nodes {
             let found = answer(session.nodes().get_node(v1::GetNodeRequest { node: node.clone() }).await)?;

@@ -67,7 +67,5 @@ pub(crate) fn app_text(app: &v1::App, verbose: bool) -> String {
     } else {
         instances_text("node", |instance| instance.node_name.as_str(), &app.instances, verbose)
     };
-    // Daemons before 0.4.0 send only `spec`.
-    let spec = if app.editable_spec.is_empty() { &app.spec } else { &app.editable_spec };
-    format!("{head}\n\n{nodes}\n\nspec:\n{}", spec.trim())
+    format!("{head}\n\n{nodes}\n\nspec:\n{}", app.spec.trim())
 }

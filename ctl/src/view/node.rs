@@ -97,8 +97,7 @@ pub(crate) fn instances_text(
             name_of(instance).to_owned(),
             running(instance),
             human::or_dash(&instance.permanent),
-            // Daemons before 0.5.0 send no state.
-            if instance.state.is_empty() { human::label(instance.health()) } else { instance.state.clone() },
+            instance.state.clone(),
             instance.condition.clone(),
         ]);
     }

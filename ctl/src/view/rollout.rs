@@ -111,7 +111,6 @@ pub(crate) fn rollout_text(rollout: &v1::Rollout, now: Timestamp, verbose: bool)
         parts.push(format!("checks:\n{text}"));
     }
     parts.extend(remedies_text(&rollout.remedies));
-    parts.extend(partial_rollback_hint(rollout));
     parts.join("\n\n")
 }
 
@@ -203,24 +202,6 @@ fn left_behind_text(rollout: &v1::Rollout) -> Option<String> {
             "not upgraded: {names}; an unreachable node catches up automatically when it returns, any other once it is healthy; if its checks still fail then, fix the cause and run `relupctl node repair NODE`"
         )
     })
-}
-
-/// Before format 14, one node that fails its checks refuses the rollback of all.
-fn partial_rollback_hint(rollout: &v1::Rollout) -> Option<String> {
-    let summary = rollout.summary.as_ref()?;
-    if summary.goal() != v1::PlanGoal::Earlier || summary.phase() != v1::Phase::Refused {
-        return None;
-    }
-    let failed = rollout.nodes.iter().filter(|node| node.step() == v1::NodeStep::PrepareFailed);
-    let flags = Vec::from_iter(failed.map(|node| format!("--skip-node {}", node.node_name)));
-    let taking_part = rollout.nodes.iter().filter(|node| node.step() != v1::NodeStep::Skipped).count();
-    if flags.is_empty() || flags.len() == taking_part {
-        return None;
-    }
-    Some(format!(
-        "to roll back the other nodes, add {}; after `relupctl cluster raise-format`, that is automatic",
-        flags.join(" ")
-    ))
 }
 
 /// The step of each node, with longer details below the table.

@@ -60,10 +60,8 @@ pub(crate) fn diff_hints(diff: &v1::DiffAppResponse) -> Vec<String> {
 }
 
 pub(crate) fn history_text(app: &v1::App, revisions: &[v1::PastPair], now: Timestamp) -> String {
-    if revisions.is_empty() && app.current.is_empty() {
+    if revisions.is_empty() {
         return format!("no rollout of {} has completed yet", app.name);
-    } else if revisions.is_empty() {
-        return "history is not enabled\nhint: run `relupctl cluster raise-format`".to_owned();
     }
     let columns = ["version", "settings", "since", "by", "changed", "commit"];
     let shown = columns.len() - usize::from(revisions.iter().all(|revision| revision.commit.is_none()));

@@ -122,25 +122,9 @@ pub(crate) fn failed_percent(traffic: &v1::SiteTraffic) -> Option<f64> {
     (traffic.requests > 0).then(|| traffic.failed as f64 * 100.0 / traffic.requests as f64)
 }
 
-/// Returns the note on fault tolerance, and the other notes.
-pub(crate) fn split_tolerance(cluster: &v1::ClusterStatus) -> (String, Vec<String>) {
-    let tolerance =
-        if cluster.tolerance.is_empty() { tolerance_up_to_0_5_0(cluster) } else { cluster.tolerance.clone() };
-    let others = cluster.notes.iter().filter(|note| **note != tolerance).cloned().collect();
-    (tolerance, others)
-}
-
-/// The note that says why the status is not confirmed. Daemons up to 0.5.0 send it only as their first note.
-pub(crate) fn unconfirmed_note(cluster: &v1::ClusterStatus) -> Option<&String> {
-    if cluster.confirmed {
-        return None;
-    }
-    if cluster.unconfirmed.is_empty() { cluster.notes.first() } else { Some(&cluster.unconfirmed) }
-}
-
-/// These daemons send it only as a note: first, or after the one about a lost quorum.
-fn tolerance_up_to_0_5_0(cluster: &v1::ClusterStatus) -> String {
-    cluster.notes.get(usize::from(!cluster.confirmed)).cloned().unwrap_or_default()
+/// Returns the notes, without the one on fault tolerance.
+pub(crate) fn other_notes(cluster: &v1::ClusterStatus) -> Vec<String> {
+    cluster.notes.iter().filter(|note| **note != cluster.tolerance).cloned().collect()
 }
 
 #[cfg(test)]
@@ -153,6 +137,7 @@ mod tests {
             let instances = vec![v1::Instance {
                 health: v1::Health::Healthy.into(),
                 run_state: v1::RunState::Up.into(),
+                service: v1::Service::Serves.into(),
                 ..Default::default()
             }];
             let traffic = Some(v1::SiteTraffic { requests: 8, failed: 2, ..Default::default() });
@@ -171,19 +156,18 @@ mod tests {
             state(|app| app.instances[0].set_service(v1::Service::NotServing)),
             SiteState::NeedsAttention
         );
-        assert_eq!(state(|app| app.instances[0].set_health(v1::Health::Unknown)), SiteState::NeedsAttention);
+        let unknown: fn(&mut v1::App) = |app| {
+            app.instances[0].set_health(v1::Health::Unknown);
+            app.instances[0].set_service(v1::Service::NotServing);
+        };
+        assert_eq!(state(unknown), SiteState::NeedsAttention);
         assert_eq!(state(|app| app.instances[0].set_health(v1::Health::Failed)), SiteState::Unhealthy);
     }
 
     #[test]
     fn the_note_on_tolerance_may_have_any_words_and_position() {
-        for (field, confirmed, expected) in [("c", true, "c"), ("", true, "a"), ("", false, "b")] {
-            let notes = ["a", "b", "c"].map(str::to_owned).to_vec();
-            let cluster =
-                v1::ClusterStatus { notes, confirmed, tolerance: field.to_owned(), ..Default::default() };
-            let (tolerance, others) = split_tolerance(&cluster);
-            assert_eq!(tolerance, expected);
-            assert_eq!(others.concat(), "abc".replace(expected, ""));
-        }
+        let notes = ["a", "b", "c"].map(str::to_owned).to_vec();
+        let cluster = v1::ClusterStatus { notes, tolerance: "b".to_owned(), ..Default::default() };
+        assert_eq!(other_notes(&cluster), ["a", "c"]);
     }
 }

@@ -6,7 +6,7 @@ use super::cluster::raft_text;
 use super::node::{liveness, nodes_table, sorted};
 use super::release::quarantines_text;
 use super::rollout::rollouts_text;
-use super::site::{SiteState, failed_percent, healthy_instances, split_tolerance};
+use super::site::{SiteState, failed_percent, healthy_instances, other_notes};
 use crate::output::{fields, human, table, with_hints};
 use jiff::Timestamp;
 use relupd_proto::api::v1;
@@ -17,7 +17,7 @@ pub(crate) fn status_text(status: &v1::GetStatusResponse, now: Timestamp, verbos
     if cluster.cluster_id.is_empty() {
         return notes_text(&cluster.notes);
     }
-    let (tolerance, notes) = split_tolerance(cluster);
+    let notes = other_notes(cluster);
 
     let mut apps = Vec::from_iter(&status.apps);
     apps.sort_by_key(|app| SiteState::of(app));
@@ -34,7 +34,7 @@ pub(crate) fn status_text(status: &v1::GetStatusResponse, now: Timestamp, verbos
         parts.push(nodes_table(&cluster.nodes, now, verbose));
     }
     if verbose || cluster.nodes.iter().any(|node| node.liveness() != v1::Liveness::Alive) {
-        parts.push(tolerance);
+        parts.push(cluster.tolerance.clone());
     }
     if verbose {
         parts.extend(certificates_table(&status.apps, now));

@@ -52,6 +52,8 @@ pub(super) fn instance(number: u8) -> v1::Instance {
         running: "0.1.0".to_owned(),
         run_state: v1::RunState::Up.into(),
         health: v1::Health::Healthy.into(),
+        state: "healthy".to_owned(),
+        service: v1::Service::Serves.into(),
         condition: "clean".to_owned(),
         assignment: "commit nothing -> 0.1.0 (r1, g4)".to_owned(),
         ..Default::default()
@@ -64,6 +66,8 @@ pub(super) fn torn_instance(number: u8) -> v1::Instance {
         run_state: v1::RunState::Down.into(),
         running: String::new(),
         health: v1::Health::Unknown.into(),
+        state: "unknown".to_owned(),
+        service: v1::Service::NotServing.into(),
         condition: "torn-pointers".to_owned(),
         condition_detail: "the permanent pointer names 0.2.0, but RELEASES names 0.1.0".to_owned(),
         ..instance(number)
@@ -71,6 +75,7 @@ pub(super) fn torn_instance(number: u8) -> v1::Instance {
 }
 
 pub(super) fn cluster() -> v1::ClusterStatus {
+    let tolerance = "3 voters: any 1 of them can fail (web-1, web-2, web-3)".to_owned();
     v1::ClusterStatus {
         cluster_id: CLUSTER.to_owned(),
         this_node: node(2).id,
@@ -79,7 +84,8 @@ pub(super) fn cluster() -> v1::ClusterStatus {
         as_of_index: 1_042,
         confirmed: true,
         nodes: (1..=3).map(node).collect(),
-        notes: vec!["3 voters: any 1 of them can fail (web-1, web-2, web-3)".to_owned()],
+        notes: vec![tolerance.clone()],
+        tolerance,
         ..Default::default()
     }
 }

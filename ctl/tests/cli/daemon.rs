@@ -109,6 +109,11 @@ impl Service {
             status
         })
     }
+
+    fn logs(&self) -> Result<Response<Logs>, Status> {
+        let parts: Vec<v1::FollowLogsResponse> = self.prepared()?;
+        Ok(Response::new(Box::pin(tokio_stream::iter(parts.into_iter().map(Ok)))))
+    }
 }
 
 /// Implements a service with the canned responses, plus any items that follow.
@@ -161,25 +166,19 @@ service! { AppService {
         &self,
         _: Request<v1::FollowLogsRequest>,
     ) -> Result<Response<Self::FollowLogsStream>, Status> {
-        let parts: Vec<v1::FollowLogsResponse> = self.prepared()?;
-        Ok(Response::new(Box::pin(tokio_stream::iter(parts.into_iter().map(Ok)))))
+        self.logs()
     }
 
     type SearchRequestsStream = Logs;
 
-    /// Like a daemon before 0.5.0.
     async fn search_requests(&self, _: Request<v1::SearchLogsRequest>) -> Result<Response<Logs>, Status> {
-        Err(Status::unimplemented(""))
+        self.logs()
     }
 
     type SearchLogsStream = Logs;
 
-    /// Like a daemon before 0.4.0.
-    async fn search_logs(
-        &self,
-        _: Request<v1::SearchLogsRequest>,
-    ) -> Result<Response<Self::SearchLogsStream>, Status> {
-        Err(Status::unimplemented(""))
+    async fn search_logs(&self, _: Request<v1::SearchLogsRequest>) -> Result<Response<Logs>, Status> {
+        self.logs()
     }
 }
 

@@ -26,14 +26,12 @@ pub struct PreflightQuestion {
     /// Installed version; `None` if nothing is installed.
     pub from: Option<ReleaseVersion>,
     pub method: Method,
-    /// The node's current and target settings. `None` in requests from relupd 0.2.0.
-    pub settings: Option<[SettingsId; 2]>,
-    /// Whether the checks come with every reason for a restart. relupd 0.3.0 could not read such a long reply.
-    pub lists_reasons: bool,
+    /// The node's current and target settings.
+    pub settings: [SettingsId; 2],
     /// The plan, if it brings its own spec.
     pub proposed_in: Option<PlanId>,
-    /// `None` in requests from relupd 0.3.0 and earlier.
-    pub plan: Option<PlanId>,
+    /// The plan, whose rollout may reuse the results.
+    pub plan: PlanId,
 }
 
 /// Why a node returned no checks. It is plain text because it comes from a node that may run another version.

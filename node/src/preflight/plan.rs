@@ -2,10 +2,9 @@
 
 use super::ask::{Budget, PreflightAnswer, PreflightPeers, PreflightQuestion, ask_all};
 use crate::releases::NodeReleases;
-use relupd_analysis::verdict_on;
 use relupd_core::Message;
 use relupd_core::agent::decide::apply_check_policy;
-use relupd_core::checks::{CheckId, CheckName, cookie, verdict};
+use relupd_core::checks::{CheckName, cookie};
 use relupd_core::driver::{Check, CheckStatus, PlannedCheck, Running};
 use relupd_core::format::FactOrText;
 use relupd_core::ids::{NodeId, ReleaseVersion, SettingsId};
@@ -16,8 +15,6 @@ use relupd_core::state::app::App;
 use relupd_core::state::release::{ReleaseId, RevisionId};
 use relupd_core::state::rollout::{Because, Plan, PlanStep};
 use relupd_host::driver::checks::for_app;
-use relupd_release::verdict::Accepted;
-use relupd_sys::failure::LogFailure as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,22 +36,15 @@ pub(crate) async fn ask_plan(
         to: to.clone(),
         from: step.from.as_ref().map(|from| from.version.clone()),
         method: step.method,
-        settings: Some([
-            step.from.as_ref().map_or(SettingsId::UNNUMBERED, |from| from.settings),
-            plan.to.settings,
-        ]),
-        lists_reasons: true,
+        settings: [step.from.as_ref().map_or(SettingsId::UNNUMBERED, |from| from.settings), plan.to.settings],
         proposed_in: plan.proposal.is_some().then_some(plan.id),
-        plan: Some(plan.id),
+        plan: plan.id,
     };
     let questions = plan.steps.iter().map(|step| (step.node, question(step))).collect();
     let mut answers = ask_all(peers, questions, Budget::default()).await;
     let Some(app) = state.apps.get(&plan.app) else { return answers };
     for step in &plan.steps {
         let Some(Ok(answer)) = answers.get_mut(&step.node) else { continue };
-        if let Some(from) = &step.from {
-            Box::pin(complete_older_answer(answer, releases, [&from.release(), &to])).await;
-        }
         // A node applies the policy only once all of its checks have finished.
         let judged = |found| {
             with_policy(&app.spec, found)
@@ -109,28 +99,6 @@ async fn cookie_warning(
         Err(_) => Err(Message::from("fetching their files timed out")),
     };
     cookie::warning(app.name(), [&from.version, &to.version], differs)
-}
-
-/// Daemons up to 0.3.0 leave some checks of a shipped relup to the node that plans.
-async fn complete_older_answer(
-    answer: &mut Vec<PlannedCheck>,
-    releases: &NodeReleases,
-    [from, to]: [&ReleaseId; 2],
-) {
-    let has = |id| answer.iter().any(|found| found.name.id == Some(id));
-    if !has(CheckId::SameErts) || has(CheckId::LibraryVersions) {
-        return;
-    }
-    let compared = async {
-        let scripts = releases.scripts(from, to).await.ok_or_debug("cannot read the releases' relup")??;
-        releases.shipped(from, to, scripts).await.ok_or_debug("cannot compare the releases")
-    };
-    let mut checks = match timeout(COMPARE_TIMEOUT, compared).await.ok().flatten() {
-        Some(changes) => verdict::checks(&verdict_on(&changes, None, &Accepted::default())),
-        None => vec![verdict::not_compared()],
-    };
-    checks.retain(|check| answer.iter().all(|known| known.name != check.name));
-    answer.extend(checks);
 }
 
 /// What the node will choose its method by, if its checks and its VM stay as they are.

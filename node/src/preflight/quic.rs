@@ -46,7 +46,7 @@ impl PreflightPeers for QuicPeers {
     }
 }
 
-/// The time allowed for reading a request, which is at most about a megabyte.
+/// The time allowed for reading a request.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Handles preflight requests on this node. Cheap to clone; all clones share one limit.
@@ -62,11 +62,7 @@ impl PreflightServer {
     }
 
     async fn answer(&self, question: &PreflightQuestion) -> PreflightAnswer {
-        let mut checks = self.runs.answer(question, TIME_LIMIT).await?;
-        if !question.lists_reasons {
-            checks.iter_mut().for_each(|check| check.reasons.clear());
-        }
-        Ok(checks)
+        self.runs.answer(question, TIME_LIMIT).await
     }
 
     async fn serve(&self, mut exchange: Exchange) -> Result<(), StreamError> {
@@ -119,10 +115,9 @@ mod tests {
             to,
             from,
             method,
-            settings: Some([SettingsId(1), SettingsId(2)]),
-            lists_reasons: method == Method::Hot,
+            settings: [SettingsId(1), SettingsId(2)],
             proposed_in: (method == Method::Hot).then_some(relupd_core::ids::PlanId(7)),
-            plan: Some(relupd_core::ids::PlanId(7)),
+            plan: relupd_core::ids::PlanId(7),
         }
     }
 

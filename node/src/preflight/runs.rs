@@ -104,6 +104,7 @@ mod tests {
     use super::*;
     use async_trait::async_trait;
     use relupd_core::driver::{CheckResult, Method};
+    use relupd_core::ids::{PlanId, SettingsId};
     use relupd_core::samples;
     use std::sync::atomic::{AtomicU32, Ordering};
     use tokio::sync::Notify;
@@ -140,10 +141,9 @@ mod tests {
             to: samples::release("0.2.0"),
             from: None,
             method: Method::First,
-            settings: None,
-            lists_reasons: true,
+            settings: [SettingsId(1), SettingsId(2)],
             proposed_in: None,
-            plan: None,
+            plan: PlanId(1),
         }
     }
 
@@ -169,8 +169,7 @@ mod tests {
         let slow = Arc::new(Slow::default());
         let runs = Runs { abandoned_after: BRIEFLY, ..Runs::new(slow.clone()) };
         for plan in (1..).take(AT_ONCE + 1) {
-            let question =
-                PreflightQuestion { proposed_in: Some(relupd_core::ids::PlanId(plan)), ..question() };
+            let question = PreflightQuestion { proposed_in: Some(PlanId(plan)), ..question() };
             tokio::select! {
                 answer = runs.answer(&question, UNTIL_DONE) => panic!("it was never released: {answer:?}"),
                 () = slow.started.notified() => {}

@@ -4,8 +4,8 @@ use super::ask::{NoAnswer, PreflightAnswer, PreflightQuestion};
 use prost::Message;
 use relupd_core::driver::{CheckResult, CheckStatus, Method, PlannedCheck};
 use relupd_core::ids::{Digest, PlanId, SettingsId};
+use relupd_core::message;
 use relupd_core::state::release::ReleaseId;
-use relupd_core::{frozen_text, message};
 use relupd_proto::peer::v1::{
     PreflightCheck, PreflightChecks, PreflightMethod, PreflightReply, PreflightRequest, PreflightResult,
     preflight_reply::Outcome,
@@ -13,8 +13,8 @@ use relupd_proto::peer::v1::{
 use std::fmt::Display;
 use std::str::FromStr;
 
-/// Daemons up to 0.3.0 add a relup of up to a megabyte.
-pub(super) const LONGEST_REQUEST: usize = (1 << 20) + (4 << 10);
+/// A request has only a few names and numbers.
+pub(super) const LONGEST_REQUEST: usize = 4 << 10;
 
 /// Two dozen checks, with thousands of reasons for a restart.
 pub(super) const LONGEST_REPLY: usize = 16 << 20;
@@ -26,6 +26,7 @@ pub(super) fn request(question: &PreflightQuestion) -> Vec<u8> {
         Method::Overlap => PreflightMethod::Overlap,
         Method::First => PreflightMethod::First,
     };
+    let [from_settings, to_settings] = question.settings;
     PreflightRequest {
         app: question.app.to_string(),
         release: question.to.name.to_string(),
@@ -33,11 +34,11 @@ pub(super) fn request(question: &PreflightQuestion) -> Vec<u8> {
         manifest: question.to.manifest.as_bytes().to_vec(),
         from: question.from.as_ref().map(ToString::to_string).unwrap_or_default(),
         method: method.into(),
-        from_settings: question.settings.map(|[from, _]| from.0).unwrap_or_default(),
-        to_settings: question.settings.map(|[_, to]| to.0),
+        from_settings: from_settings.0,
+        to_settings: Some(to_settings.0),
         proposed_in: question.proposed_in.map(|plan| plan.0),
-        plan: question.plan.map(|plan| plan.0),
-        lists_reasons: question.lists_reasons,
+        plan: Some(question.plan.0),
+        lists_reasons: true,
     }
     .encode_to_vec()
 }
@@ -57,16 +58,15 @@ pub(super) fn question(request: &[u8]) -> Result<PreflightQuestion, NoAnswer> {
     let from = if request.from.is_empty() { None } else { Some(parse(&request.from)?) };
     let to = ReleaseId { name: parse(&request.release)?, version: parse(&request.version)?, manifest };
     let app = parse(&request.app)?;
-    let settings = request.to_settings.map(|to| [request.from_settings, to].map(SettingsId));
+    let settings = [request.from_settings, request.to_settings()].map(SettingsId);
     Ok(PreflightQuestion {
         app,
         to,
         from,
         method,
         settings,
-        lists_reasons: request.lists_reasons,
         proposed_in: request.proposed_in.map(PlanId),
-        plan: request.plan.map(PlanId),
+        plan: PlanId(request.plan()),
     })
 }
 
@@ -87,9 +87,6 @@ pub(super) fn answer(reply: &[u8]) -> PreflightAnswer {
     }
 }
 
-/// For daemons that do not know the field `coming`.
-const COMING: &str = "not known yet: this node is still fetching the release";
-
 fn check(planned: PlannedCheck) -> PreflightCheck {
     let coming = planned.status == CheckStatus::Fetching;
     let (result, reason, remedy) = match planned.status {
@@ -105,7 +102,7 @@ fn check(planned: PlannedCheck) -> PreflightCheck {
         }
         CheckStatus::Passes { note } => (PreflightResult::Passed, note, String::new()),
         CheckStatus::Unknown { reason } => (PreflightResult::Unknown, reason, String::new()),
-        CheckStatus::Fetching => (PreflightResult::Unknown, COMING.to_owned(), String::new()),
+        CheckStatus::Fetching => (PreflightResult::Unknown, String::new(), String::new()),
     };
     let reasons = planned.reasons.iter().filter_map(|reason| serde_json::to_string(reason).ok()).collect();
     PreflightCheck {
@@ -120,11 +117,8 @@ fn check(planned: PlannedCheck) -> PreflightCheck {
 }
 
 fn decoded(check: PreflightCheck) -> Result<PlannedCheck, NoAnswer> {
-    let result = check.result();
-    let PreflightCheck { name, reason, remedy, coming, reasons, needs_safe_point, .. } = check;
-    let needs_safe_point = needs_safe_point.unwrap_or_else(|| {
-        result == PreflightResult::Passed && frozen_text::verdict_needs_safe_point(&reason)
-    });
+    let (result, needs_safe_point) = (check.result(), check.needs_safe_point());
+    let PreflightCheck { name, reason, remedy, coming, reasons, .. } = check;
     let status = match result {
         PreflightResult::Passed if !reason.is_empty() => CheckStatus::Passes { note: reason },
         PreflightResult::Passed => CheckStatus::Known(CheckResult::Passed),
@@ -162,12 +156,5 @@ mod tests {
     fn the_need_for_a_safe_point_does_not_depend_on_the_wording() {
         assert!(decoded(sent("1 module, once it is idle", true)).unwrap().needs_safe_point);
         assert!(!decoded(sent("1 module, at a safe point or not", false)).unwrap().needs_safe_point);
-    }
-
-    #[test]
-    fn the_need_for_a_safe_point_is_read_from_the_text_of_an_older_daemon() {
-        let older = |note| decoded(PreflightCheck { needs_safe_point: None, ..sent(note, false) }).unwrap();
-        assert!(older("1 module, at a safe point").needs_safe_point);
-        assert!(!older("1 module").needs_safe_point);
     }
 }

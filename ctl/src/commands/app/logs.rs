@@ -8,8 +8,7 @@ use crate::scope::since::since_now;
 use clap::Args;
 use jiff::Timestamp;
 use regex::Regex;
-use relupd_core::words::without_colours;
-use relupd_core::{Message, bail};
+use relupd_core::Message;
 use relupd_proto::api::v1;
 
 #[derive(Debug, Args)]
@@ -31,7 +30,7 @@ pub(crate) struct Arguments {
     /// Show only lines that match this regular expression; start it with (?i) to ignore case
     #[arg(long, value_name = "PATTERN", value_parser = Regex::new)]
     grep: Option<Regex>,
-    /// Also show this many lines before and after each match; daemons before 0.5.0 ignore this
+    /// Also show this many lines before and after each match
     #[arg(long, value_name = "NUMBER", requires = "grep", value_parser = clap::value_parser!(u32).range(..=100))]
     around: Option<u32>,
     /// Show the requests that the proxy has handled, instead of the app's output
@@ -43,7 +42,6 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
     let Arguments { app, node, lines, follow, since, grep, around, requests } = arguments;
     let names_nodes = node.is_none();
     let request = v1::FollowLogsRequest { app, node: node.unwrap_or_default(), lines, follow };
-    // A search is a request of its own, so that an older daemon refuses it instead of ignoring the filters.
     let mut parts = if since.is_none() && grep.is_none() && !requests {
         answer(session.apps().follow_logs(request).await)?
     } else {
@@ -53,19 +51,10 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
             pattern: grep.map(|pattern| pattern.as_str().to_owned()).unwrap_or_default(),
             around: around.unwrap_or_default(),
         };
-        let searched = if requests {
-            session.apps().search_requests(search).await
+        if requests {
+            answer(session.apps().search_requests(search).await)?
         } else {
-            session.apps().search_logs(search).await
-        };
-        match searched {
-            Err(status) if status.code() == tonic::Code::Unimplemented && requests => {
-                bail!("the daemon does not support --requests"; hint: "upgrade relupd")
-            }
-            Err(status) if status.code() == tonic::Code::Unimplemented => {
-                bail!("the daemon does not support --since and --grep"; hint: "upgrade relupd, or leave them out")
-            }
-            searched => answer(searched)?,
+            answer(session.apps().search_logs(search).await)?
         }
     };
     let (mut errors, mut has_lines) = (Vec::new(), false);
@@ -84,8 +73,7 @@ pub(super) async fn run(arguments: Arguments, session: &Session) -> anyhow::Resu
             session.format.print_next(&part, |_| String::new())?;
             continue;
         }
-        // Daemons before 0.4.0 leave colours in.
-        for text in without_colours(&part.text).lines() {
+        for text in part.text.lines() {
             let node = if names_nodes { format!("{}  ", part.node_name) } else { String::new() };
             line(&format!("{node}{}", printable(&log_line::with_one_time(text))))?;
         }

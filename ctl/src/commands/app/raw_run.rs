@@ -33,12 +33,7 @@ async fn relay(first: v1::RunRawRequest, session: &Session) -> anyhow::Result<Ex
     let (requests, sent) = mpsc::channel(8);
     requests.send(first).await?;
     let mut responses =
-        match session.for_transfer(u64::MAX).consoles().run_raw(ReceiverStream::new(sent)).await {
-            Err(status) if status.code() == tonic::Code::Unimplemented => {
-                bail!("the daemon does not support --raw"; hint: "upgrade relupd")
-            }
-            started => answer(started)?,
-        };
+        answer(session.for_transfer(u64::MAX).consoles().run_raw(ReceiverStream::new(sent)).await)?;
     let format = session.format;
     thread::spawn(move || {
         if let Err(error) = send_input(&requests) {

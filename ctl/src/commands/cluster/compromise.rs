@@ -4,7 +4,6 @@ use crate::connection::{Session, Target, answer, present};
 use crate::output::human;
 use crate::prompt::confirm::confirmed;
 use crate::view::authority::exposed_text;
-use relupd_core::format::Change;
 use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
@@ -87,13 +86,7 @@ pub(super) async fn replace(
 async fn members(session: &Session) -> anyhow::Result<(Vec<Member>, Vec<Member>)> {
     let status = answer(session.cluster().get_status(v1::GetStatusRequest::default()).await)?;
     let cluster = present(status.cluster)?;
-    // The daemon checks both too, but only after all the questions.
-    let needs = Change::Rotation.since();
-    ensure!(
-        cluster.format >= needs.0.into(),
-        "this needs format {needs}";
-        hint: "run `relupctl cluster raise-format` first"
-    );
+    // The daemon checks this too, but only after all the questions.
     ensure!(
         cluster.nodes.iter().any(|node| node.id == cluster.this_node && node.raft_role() == v1::RaftRole::Voter),
         "this host is not a voter";

@@ -256,10 +256,7 @@ async fn status(session: &Session, with_state_digest: bool) -> anyhow::Result<()
     let request = v1::GetStatusRequest { with_state_digest, with_traffic: false };
     let status = answer(session.cluster().get_status(request).await)?;
     let has_digest = status.cluster.as_ref().is_some_and(|cluster| !cluster.state_digest.is_empty());
-    ensure!(
-        has_digest || !with_state_digest,
-        "the node returned no digest: it is not in a cluster, or its relupd is older than this relupctl"
-    );
+    ensure!(has_digest || !with_state_digest, "the node returned no digest: it is not in a cluster");
     let cluster = present(status.cluster)?;
     session.format.print(&cluster, |cluster| cluster_text(cluster, human::now(), session.verbose))
 }

@@ -5,7 +5,7 @@ use super::args::DeployArgs;
 use super::decision::{self, Facts, NOTHING};
 use super::{address, only_newer, reverts, secrets};
 use crate::build::{self, reuse};
-use crate::connection::{Session, answer, present};
+use crate::connection::{Session, answer};
 use crate::error::Context as _;
 use crate::project::Selected;
 use crate::project::git::Git;
@@ -15,7 +15,6 @@ use crate::rollout::plan;
 use crate::scope::Scope;
 use crate::transfer::push::Offer;
 use crate::transfer::{cookie, quarantine, upload};
-use relupd_core::format::Change;
 use relupd_core::spec::ExplicitRefusals;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::{Message, ensure};
@@ -184,20 +183,9 @@ async fn uploaded(
     Ok(listed.releases.into_iter().find(|release| release.version == version))
 }
 
-/// The caller. Fails if this cluster takes no deploy from them.
+/// Returns the caller. Fails if this cluster takes no deploy from them.
 async fn deployer(session: &Session) -> anyhow::Result<v1::GetCallerResponse> {
-    let (status, caller) =
-        tokio::join!(async { session.cluster().get_status(v1::GetStatusRequest::default()).await }, async {
-            session.operators().get_caller(v1::GetCallerRequest {}).await
-        },);
-    let status = answer(status)?;
-    let needs = Change::Deploys.since();
-    ensure!(
-        present(status.cluster)?.format >= needs.0.into(),
-        "deploy needs format {needs}";
-        hint: "upgrade relupd on every host, then run `relupctl cluster raise-format`"
-    );
-    let caller = answer(caller)?;
+    let caller = answer(session.operators().get_caller(v1::GetCallerRequest {}).await)?;
     if caller.role() == v1::Role::Viewer {
         // The cluster's own refusal has the code that scripts expect, and a request without a release reads nothing.
         answer(session.releases().get_manifest(v1::GetManifestRequest::default()).await)?;

@@ -19,7 +19,7 @@ pub(super) fn warning(
     describe(changed_keys, &then.text.parse().ok()?, &selected.text.parse().ok()?)
 }
 
-/// Raising the format from 12 or older sets these in the cluster's spec, so they may be nobody's change.
+/// The keys whose old defaults a raise of the format has written into the cluster's spec. They may be nobody's change.
 const SET_BY_A_RAISE: [&str; 5] = [
     "upgrade.already_unhealthy",
     "upgrade.gates.http_5xx",

@@ -40,7 +40,6 @@ pub(super) async fn sign(
     let mut operators = voter.as_ref().unwrap_or(session).operators();
     let signed = match holder {
         Holder::New(role, limits) => {
-            limits.require_format(session).await?;
             let request = v1::AddOperatorRequest {
                 name,
                 role: v1::Role::from(role).into(),

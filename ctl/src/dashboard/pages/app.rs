@@ -13,7 +13,6 @@ use crate::rollout::migrations;
 use crate::view::node::running;
 use crate::view::plan::purpose;
 use askama::Template;
-use regex::Regex;
 use relupd_proto::api::v1;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -224,7 +223,7 @@ async fn history(
         let request =
             v1::DiffReleasesRequest { name: present(app)?.release, from: from.clone(), to: to.clone() };
         let found = match answer(feed.session.releases().diff_releases(request).await) {
-            Err(error) if error.is_lost() && !error.is_unsupported => return Err(error.into()),
+            Err(error) if error.is_lost() => return Err(error.into()),
             // The cluster may no longer have an old release, and the history is useful without the comparison.
             found => found.ok(),
         };
@@ -240,7 +239,6 @@ async fn logs(feed: &Feed, name: &str) -> anyhow::Result<String> {
     let (mut lines, mut number, may_read) = (VecDeque::new(), 0, feed.may(v1::Role::Operator));
     if may_read {
         feed.show("logs", &Logs { lines: &lines, may_read }.render()?).await;
-        let colours = Regex::new(r"\x1b\[[0-9;]*m")?;
         let request =
             v1::FollowLogsRequest { app: name.to_owned(), node: String::new(), lines: 30, follow: true };
         let stream = answer(feed.session.apps().follow_logs(request).await)?;
@@ -253,11 +251,11 @@ async fn logs(feed: &Feed, name: &str) -> anyhow::Result<String> {
                     notice.lines().chain(text.lines()).chain(trouble.lines()).filter(|line| !line.is_empty())
                 {
                     number += 1;
-                    let plain = colours.replace_all(&line[..line.floor_char_boundary(2000)], "");
+                    let start = &line[..line.floor_char_boundary(2000)];
                     lines.push_back((
                         number,
                         node_name.clone(),
-                        printable(&log_line::with_one_time(&plain).replace('\t', "    ")),
+                        printable(&log_line::with_one_time(start).replace('\t', "    ")),
                     ));
                 }
                 lines.drain(..lines.len().saturating_sub(LOG_LINES));

@@ -7,7 +7,7 @@ use crate::dashboard::usage::{self, Disk, Figures, Load, Usage};
 use crate::dashboard::widgets::{self, Action, Badge, Events, MessageView, ROWS, Tone};
 use crate::output::human;
 use crate::view::plan::purpose;
-use crate::view::site::{split_tolerance, unconfirmed_note};
+use crate::view::site::other_notes;
 use askama::Template;
 use futures::future::join_all;
 use relupd_proto::api::v1;
@@ -110,9 +110,8 @@ impl Overview {
         is_admin: bool,
     ) -> anyhow::Result<Self> {
         let cluster = present(status.cluster)?;
-        let (tolerance, notes) = split_tolerance(&cluster);
-        let unconfirmed = unconfirmed_note(&cluster).cloned();
-        let v1::ClusterStatus { cluster_id, confirmed, nodes, .. } = cluster;
+        let notes = other_notes(&cluster);
+        let v1::ClusterStatus { cluster_id, confirmed, nodes, tolerance, unconfirmed, .. } = cluster;
         let alive = nodes.iter().filter(|node| node.liveness() == v1::Liveness::Alive).count();
         let quorum =
             if confirmed { Badge::new(Tone::Good, "available") } else { Badge::new(Tone::Bad, "lost") };
@@ -123,11 +122,7 @@ impl Overview {
         let is_about_visitors = |note: &String| status.apps.iter().any(|app| app.failing == *note);
         let is_repeated = |note: &&String| status.apps.iter().any(|app| failures::is_repeated_by(note, app));
         let notes = notes.iter().filter(|note| !is_repeated(note)).map(|note| Attention {
-            tone: if unconfirmed.as_ref() == Some(note) || is_about_visitors(note) {
-                Tone::Bad
-            } else {
-                Tone::Warn
-            },
+            tone: if *note == unconfirmed || is_about_visitors(note) { Tone::Bad } else { Tone::Warn },
             message: MessageView::new(note),
             rollout: None,
             waits: Vec::new(),
@@ -159,7 +154,7 @@ impl Overview {
 
 /// What the rollout is waiting for, without its normal steps.
 fn blockers(explained: &v1::ExplainRolloutResponse, nodes: &[v1::Node]) -> Vec<MessageView> {
-    // An older daemon reports no causes, and a restarted one cannot tell how long a node has been unreachable.
+    // A restarted daemon cannot tell how long a node has been unreachable.
     let is_lost = |id: &str| nodes.iter().any(|node| node.id == id && node.liveness() != v1::Liveness::Alive);
     let waits =
         explained.waiting_for.iter().filter(|one| widgets::needs_attention(one) || is_lost(&one.node_id));

@@ -6,7 +6,6 @@ use crate::dashboard::hours::LastHours;
 use crate::dashboard::widgets;
 use crate::output::human;
 use askama::Template;
-use relupd_core::bail;
 use relupd_proto::api::v1;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -26,7 +25,7 @@ struct FailedRequests {
 
 pub(super) async fn charts(feed: &Feed, app: &str) -> anyhow::Result<String> {
     let request = v1::GetUsageHistoryRequest { app: app.to_owned() };
-    let history = if_supported(feed.session.usage().get_usage_history(request).await)?;
+    let history = answer(feed.session.usage().get_usage_history(request).await)?;
     let request = v1::ListRolloutsRequest { app: app.to_owned() };
     let rollouts = match timeout(ROLLOUTS_TIMEOUT, feed.session.rollouts().list_rollouts(request)).await {
         Ok(Ok(listed)) => listed.into_inner().rollouts,
@@ -39,16 +38,7 @@ pub(super) async fn failures(feed: &Feed, app: &str) -> anyhow::Result<String> {
     let mut found = None;
     if feed.may(v1::Role::Operator) {
         let request = v1::ListFailedRequestsRequest { app: app.to_owned() };
-        found = Some(if_supported(feed.session.usage().list_failed_requests(request).await)?);
+        found = Some(answer(feed.session.usage().list_failed_requests(request).await)?);
     }
     Ok(FailedRequests { found }.render()?)
-}
-
-fn if_supported<T>(response: Result<tonic::Response<T>, tonic::Status>) -> anyhow::Result<T> {
-    match response {
-        Err(status) if status.code() == tonic::Code::Unimplemented => {
-            bail!("this version of relupd does not keep them"; hint: "upgrade relupd")
-        }
-        response => Ok(answer(response)?),
-    }
 }

@@ -79,18 +79,9 @@ impl Access {
     ) -> anyhow::Result<()> {
         contexts::ensure_writable()?;
         let (key, request) = identity::new_key()?;
-        // relupd 0.3.0 signs only for admins, and does not know the option.
-        let (arguments, version) = match role {
-            RoleArg::Admin => (vec!["operator", "sign", name], "0.3.0"),
-            RoleArg::Viewer | RoleArg::Operator => {
-                (vec!["operator", "sign", name, "--role", role.name()], "0.4.0")
-            }
-        };
+        let arguments = ["operator", "sign", name, "--role", role.name()];
         let signed = shell.relupctl(&arguments, &request).await.with_context(|| {
-            message!(
-                "cannot create your identity on {}", member.host;
-                hint: "it needs relupd {version} or newer, and a quorum"
-            )
+            message!("cannot create your identity on {}", member.host; hint: "check that the cluster has a quorum")
         })?;
         let identity =
             Identity { key: key.serialize_pem(), issued: serde_json::from_str(&signed)?, directory: None };

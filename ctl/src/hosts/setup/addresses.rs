@@ -4,7 +4,6 @@ use super::network::is_private;
 use super::node::Node;
 use crate::connection::{Session, answer, present};
 use crate::ssh::Host;
-use relupd_core::format::Change;
 use relupd_core::spec::AppSpec;
 use relupd_proto::api::v1;
 use serde::Serialize;
@@ -50,13 +49,12 @@ fn to_record(found: &[IpAddr], is_unresolved: bool, recorded: &[String]) -> Vec<
     addresses
 }
 
-/// A recorded login is replaced only by one that the user has `named`, because each admin may have their own.
+/// Records the login and the public addresses of each host, if the caller is an admin. A recorded login is replaced only
+/// by one that the user has `named`, because each admin may have their own.
 pub(crate) async fn record(session: &Session, nodes: &[Node], named: &[Host]) -> anyhow::Result<()> {
     let cluster =
         present(answer(session.cluster().get_status(v1::GetStatusRequest::default()).await)?.cluster)?;
-    if cluster.format < Change::HostAddresses.since().0.into()
-        || answer(session.operators().get_caller(v1::GetCallerRequest {}).await)?.role() != v1::Role::Admin
-    {
+    if answer(session.operators().get_caller(v1::GetCallerRequest {}).await)?.role() != v1::Role::Admin {
         return Ok(());
     }
     for node in nodes {

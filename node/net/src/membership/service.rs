@@ -19,7 +19,8 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// A node with this key tolerates the long rounds of a large cluster. relupd 0.1.0 does not set it.
+/// A node with this key tolerates the long rounds of a large cluster. relupd 0.1.0 does not set it, and gossips
+/// with this version while its cluster is upgraded.
 const LONG_ROUNDS: &str = "gossip.long-rounds";
 
 #[derive(Debug, thiserror::Error, miette::Diagnostic)]

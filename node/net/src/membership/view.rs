@@ -37,7 +37,6 @@ pub struct NodeFacts {
     /// In bytes.
     pub memory: Option<u64>,
     pub needs_reboot: bool,
-    /// Daemons before 0.6.0 neither send nor read this and the next.
     pub restarted_tasks: RestartedTasks,
     pub load: Option<HostLoad>,
 }
@@ -83,10 +82,9 @@ pub struct AppGossip {
     pub trouble: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_crash_looping: bool,
-    /// `None` if it is unknown. Older daemons neither send nor read it.
+    /// `None` if it is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub libraries: Option<Libraries>,
-    /// Daemons before 0.5.0 neither send nor read it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<StateGossip>,
     #[serde(default, skip_serializing_if = "Forwarding::is_empty")]
@@ -97,7 +95,7 @@ pub struct AppGossip {
     /// The members of the app's Erlang cluster that its VM has no connection to, whether or not they run.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub missing_peers: BTreeSet<NodeId>,
-    /// Set while its VM runs Mnesia. Daemons before 0.6.0 neither send nor read this and the following.
+    /// Set while its VM runs Mnesia.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mnesia: Option<MnesiaGossip>,
     /// Set if the app is behind the proxy.

@@ -8,7 +8,6 @@ use crate::releases::RequestError;
 use crate::releases::relup::AppupFiles;
 use relupd_analysis::{Appups, Changes, verdict_on};
 use relupd_core::checks::verdict::under_policy;
-use relupd_core::format::Change;
 use relupd_core::ids::NodeId;
 use relupd_core::spec::PreflightPolicy;
 use relupd_core::state::ClusterState;
@@ -27,7 +26,6 @@ pub(super) async fn derive_relup(
     appups: &AppupFiles,
 ) -> Result<v1::DeriveRelupResponse, Status> {
     let (state, releases) = (context.fresh_state().await?, &context.member()?.releases);
-    context.require(&state, Change::DerivedRelups)?;
     let [from, to] = resolve::two_releases(&state, &request.name, [&request.from, &request.to])?;
     if from.id == to.id {
         return Err(invalid("--from and --to name the same release"));
@@ -77,9 +75,6 @@ pub(super) async fn judged_diff(
         let derive = format!("relupctl release relup --derive --from {old} --to {new}");
         diff.not_applied =
             vec![format!("everything: no relup from {old} to {new}; create one with `{derive}`")];
-        if !state.format.has(Change::DerivedRelups) {
-            return Ok(diff);
-        }
         releases.derive_with(from, to, Appups::default()).await.map_err(status)?.relup.up.changes
     };
     (diff.verdict, diff.reasons) = verdict(context, state, from, &changes).await?;
@@ -106,13 +101,9 @@ async fn verdict(
             .ask(node, app.name(), AppQuery::Verdict(question))
             .await
             .ok_or_debug("cannot inspect a VM for a verdict")
+        && let Ok(inspected) = serde_json::from_slice(&answer.data)
     {
-        match serde_json::from_slice(&answer.data) {
-            Ok(inspected) => verdict = inspected,
-            // relupd 0.3.0 sends only the line, and takes any relup for a derived one.
-            Err(_) if !changes.is_shipped => return Ok((answer.verdict, Vec::new())),
-            Err(_) => {}
-        }
+        verdict = inspected;
     }
     let verdict = under_policy(
         verdict,
