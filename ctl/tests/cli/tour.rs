@@ -9,6 +9,7 @@ use crate::answers::{
 use crate::daemon::{Daemon, Prepared, relupctl, text};
 use prost_types::Timestamp;
 use rcgen::{KeyPair, PKCS_ED25519, PublicKeyData as _};
+use relupd_core::format::Format;
 use relupd_proto::api::v1;
 use relupd_release::Digest;
 use std::fs;
@@ -82,7 +83,7 @@ async fn a_cluster_is_maintained() {
         .with(v1::RecoverClusterResponse { removed: vec!["web-2".to_owned(), "web-3".to_owned()] })
         .with(v1::BackupClusterResponse { backup: b"a backup".to_vec() })
         .with(v1::RestoreClusterResponse { cluster_id: CLUSTER.to_owned() })
-        .with(v1::RaiseFormatResponse { format: 5, notes: Vec::new() })
+        .with(v1::RaiseFormatResponse { format: 16, notes: Vec::new() })
         .listen();
     snapshot(&daemon, "cluster_find", "cluster find 10.1.0.8:7400").await;
     snapshot(&daemon, "cluster_remove_unconfirmed", "cluster remove web-2").await;
@@ -102,15 +103,15 @@ async fn relupd_is_upgraded_leader_last() {
         name: format!("web-{number}"),
         raft_role: v1::RaftRole::Voter.into(),
         leader: number == 1,
-        version: "0.1.0-1".to_owned(),
+        version: "0.6.0-1".to_owned(),
         architecture: "amd64".to_owned(),
-        reads: 1,
+        reads: 15,
         confirmed: true,
         trusted,
         ..Default::default()
     };
     let cluster = |trusted: Vec<String>| v1::GetUpgradeResponse {
-        format: 1,
+        format: 15,
         rollouts: Vec::new(),
         nodes: (1..=3).map(|number| daemon_of(number, trusted.clone())).collect(),
     };
@@ -124,11 +125,23 @@ async fn relupd_is_upgraded_leader_last() {
         fs::write(daemon.directory().join("relupd.deb"), package()).unwrap();
         snapshot(&daemon, name, upgrade).await;
     }
+    let outdated = v1::GetUpgradeResponse {
+        format: u32::from(Format::OLDEST_LIVE.0) - 1,
+        ..cluster(vec![Digest::of(key.der_bytes()).to_string()])
+    };
+    let daemon = Prepared::default().with(outdated).listen();
+    fs::write(daemon.directory().join("key.pem"), key.serialize_pem()).unwrap();
+    fs::write(daemon.directory().join("relupd.deb"), package()).unwrap();
+    let limited = "cluster upgrade relupd.deb --key key.pem --limit 1 --output json";
+    let refused = daemon.run(&Vec::from_iter(limited.split(' '))).await.code(1);
+    let output = refused.get_output();
+    assert_eq!(text(&output.stdout).matches(r#""event":"warning""#).count(), 2, "{output:?}");
+    assert!(text(&output.stderr).contains("--limit cannot be used"), "{output:?}");
 }
 
 /// The smallest Debian package of relupd that relupctl accepts.
 fn package() -> Vec<u8> {
-    let control = "Package: relupd\nVersion: 0.2.0-1\nArchitecture: amd64\nProvides: relupd-format (= 5)\n";
+    let control = "Package: relupd\nVersion: 0.7.0-1\nArchitecture: amd64\nProvides: relupd-format (= 16)\n";
     let mut archive = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_ustar();
     header.set_size(control.len() as u64);

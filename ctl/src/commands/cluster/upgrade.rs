@@ -3,8 +3,7 @@
 use crate::connection::Session;
 use crate::error::exit::Exit;
 use crate::hosts::upgrade::package::SignedPackage;
-use crate::hosts::upgrade::planner::{self, UpgradeStep};
-use crate::hosts::upgrade::steps::{ClusterUpgrade, poll, report};
+use crate::hosts::upgrade::steps::ClusterUpgrade;
 use crate::transfer::signer::{Signer, SignerArgs};
 use clap::Args;
 use std::path::PathBuf;
@@ -30,16 +29,7 @@ pub(crate) struct UpgradeArgs {
 pub(super) async fn run(args: UpgradeArgs, mut session: Session) -> anyhow::Result<Exit> {
     let signer = Signer::open(&args.signer, session.target())?;
     let package = SignedPackage::read(&args.package, &signer)?;
-    if args.dry_run {
-        let steps = planner::all_steps(poll(&session).await?, &package.new);
-        for step in &steps {
-            report(&session, step)?;
-        }
-        return match steps.last() {
-            Some(UpgradeStep::Refuse { reason }) => Err(reason.clone().into()),
-            Some(_) | None => Ok(Exit::Done),
-        };
-    }
     let timeout = session.timeout.unwrap_or(DEFAULT_TIMEOUT);
-    ClusterUpgrade { package, timeout, limit: args.limit }.run(&mut session).await
+    let upgrade = ClusterUpgrade { package, timeout, limit: args.limit };
+    if args.dry_run { upgrade.dry_run(&session).await } else { upgrade.run(&mut session).await }
 }

@@ -3,10 +3,15 @@
 //!
 //! Learners go first, then voters, then the leader, after it has transferred leadership. A node is never stopped if the
 //! remaining voters would not form a quorum.
+//!
+//! In a cluster whose format is below [`Format::OLDEST_LIVE`], a new daemon manages no apps until every node reads that
+//! format, and then raises it. Such an upgrade starts only if it can reach the end.
 
 use crate::output::human::or_dash;
+use relupd_core::format::Format;
 use relupd_core::{Message, bail, ensure, message};
 use relupd_proto::quorum::spare_voters;
+use relupd_proto::version::OLDEST_SUPPORTED;
 
 /// The package to install on every host.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,11 +72,45 @@ pub(crate) enum UpgradeStep {
     Done { silent: Vec<String> },
 }
 
+/// Whether the new daemons will raise the cluster's format by themselves. Those of the previous release never do.
+fn forces_raise(view: &ClusterView, new: &NewRelupd) -> bool {
+    view.format < Format::OLDEST_LIVE.0 && new.format > Format::OLDEST_LIVE.0
+}
+
+/// What the operator has to know before the first host is changed. Empty unless the upgrade raises the format.
+pub(crate) fn warnings(view: &ClusterView, new: &NewRelupd) -> Vec<String> {
+    if !forces_raise(view, new) {
+        return Vec::new();
+    }
+    vec![
+        format!(
+            "this upgrade raises the cluster's format from {} to {}; that cannot be undone, so you cannot go back to a \
+             relupd before {OLDEST_SUPPORTED}",
+            view.format,
+            Format::OLDEST_LIVE
+        ),
+        format!(
+            "upgraded hosts leave running apps and the proxy alone, but manage no apps until the last host runs relupd \
+             {OLDEST_SUPPORTED} or newer"
+        ),
+    ]
+}
+
+/// Fails if the upgrade must not stop halfway, as it would with `--limit`.
+pub(crate) fn check_may_stop(view: &ClusterView, new: &NewRelupd) -> Result<(), Message> {
+    ensure!(
+        !forces_raise(view, new),
+        "--limit cannot be used in format {}, because the upgraded hosts would manage no apps", view.format;
+        hint: "drop --limit"
+    );
+    Ok(())
+}
+
 pub(crate) fn next_step(view: &ClusterView, new: &NewRelupd) -> UpgradeStep {
     if let Err(reason) = check_upgradable(view, new) {
         return UpgradeStep::Refuse { reason };
     }
-    let Some(next) = next_node(view, new) else { return done(view) };
+    let Some(next) = next_node(view, new) else { return finish(view, new) };
     if let Some(reason) = reason_to_wait(view) {
         return UpgradeStep::Wait { reason };
     }
@@ -115,11 +154,36 @@ fn check_upgradable(view: &ClusterView, new: &NewRelupd) -> Result<(), Message> 
              that host as root"
         );
     }
-    if let [rollout, ..] = view.rollouts.as_slice() {
+    if forces_raise(view, new) {
+        check_all_reachable(view)?;
+    }
+    // A catch-up may start as soon as the last host is done.
+    if let [rollout, ..] = view.rollouts.as_slice()
+        && next_node(view, new).is_some()
+    {
+        ensure!(
+            !forces_raise(view, new),
+            "rollout {rollout} is in progress";
+            hint: "finish or abort it on a host that is not upgraded; if it waits for an upgraded host, install the \
+             package on the other hosts by hand"
+        );
         bail!(
             "rollout {rollout} is in progress";
             hint: "wait for it to finish, or see `relupctl rollout why {rollout}`"
         );
+    }
+    Ok(())
+}
+
+/// Fails if a node does not respond, because the raise of the format would wait for it.
+fn check_all_reachable(view: &ClusterView) -> Result<(), Message> {
+    for AskedNode { name, daemon, .. } in &view.nodes {
+        if let Err(why) = daemon {
+            bail!(
+                "{name} is unreachable ({why}), and upgraded hosts manage no apps until every node is upgraded";
+                hint: "bring it back, or run `relupctl node remove {name}`"
+            );
+        }
     }
     Ok(())
 }
@@ -177,7 +241,12 @@ fn upgrade_voter(view: &ClusterView, new: &NewRelupd, next: &AskedNode) -> Upgra
     }
 }
 
-fn done(view: &ClusterView) -> UpgradeStep {
+/// The step once every reachable node runs the new version.
+fn finish(view: &ClusterView, new: &NewRelupd) -> UpgradeStep {
+    if forces_raise(view, new) {
+        let reason = format!("the daemons have not raised the format to {} yet", Format::OLDEST_LIVE);
+        return UpgradeStep::Wait { reason };
+    }
     let silent = view.nodes.iter().filter(|node| node.daemon.is_err());
     UpgradeStep::Done { silent: silent.map(|node| node.name.clone()).collect() }
 }
@@ -194,6 +263,9 @@ pub(crate) fn all_steps(mut view: ClusterView, new: &NewRelupd) -> Vec<UpgradeSt
                 if let Some(Ok(daemon)) = upgraded.map(|node| &mut node.daemon) {
                     daemon.version.clone_from(&new.version);
                 }
+                if forces_raise(&view, new) && next_node(&view, new).is_none() {
+                    view.format = Format::OLDEST_LIVE.0;
+                }
             }
             UpgradeStep::HandOver { to, .. } => {
                 for node in &mut view.nodes {
@@ -209,14 +281,14 @@ pub(crate) fn all_steps(mut view: ClusterView, new: &NewRelupd) -> Vec<UpgradeSt
 mod tests {
     use super::*;
 
-    const OLD: &str = "0.1.0-1";
-    const NEW: &str = "0.2.0-1";
+    const OLD: &str = "0.6.0-1";
+    const NEW: &str = "0.7.0-1";
 
     fn new_relupd() -> NewRelupd {
         NewRelupd {
             version: NEW.to_owned(),
             architecture: "amd64".to_owned(),
-            format: 2,
+            format: Format::OF_0_7.0,
             key: "ada".to_owned(),
         }
     }
@@ -241,7 +313,12 @@ mod tests {
             node("n4", false, false),
             node("n5", false, false),
         ];
-        ClusterView { format: 1, rollouts: Vec::new(), nodes }
+        ClusterView { format: Format::OLDEST_LIVE.0, rollouts: Vec::new(), nodes }
+    }
+
+    /// A cluster in a format that the new daemons raise by themselves.
+    fn outdated() -> ClusterView {
+        ClusterView { format: Format::OLDEST_LIVE.0 - 1, ..five() }
     }
 
     fn silence(view: &mut ClusterView, name: &str) {
@@ -352,8 +429,50 @@ mod tests {
 
     #[test]
     fn a_package_with_an_older_format_is_refused() {
-        let view = ClusterView { format: 3, ..five() };
-        assert!(refusal(&view).contains("reads format 2, but the cluster uses format 3"));
+        let view = ClusterView { format: 17, ..five() };
+        assert!(refusal(&view).contains("reads format 16, but the cluster uses format 17"));
+    }
+
+    #[test]
+    fn an_upgrade_that_raises_the_format_warns_of_both_effects_and_takes_no_limit() {
+        let found = warnings(&outdated(), &new_relupd());
+        assert!(found[0].contains("cannot be undone") && found[1].contains("manage no apps"), "{found:?}");
+        assert!(check_may_stop(&outdated(), &new_relupd()).unwrap_err().text.contains("--limit"));
+        assert_eq!(order(outdated()), order(five()));
+    }
+
+    #[test]
+    fn neither_a_live_format_nor_a_package_of_the_previous_release_forces_a_raise() {
+        let previous = NewRelupd { format: Format::OLDEST_LIVE.0, ..new_relupd() };
+        for (mut view, new) in [(five(), new_relupd()), (outdated(), previous)] {
+            silence(&mut view, "n4");
+            assert!(warnings(&view, &new).is_empty() && check_may_stop(&view, &new).is_ok());
+            assert_eq!(
+                all_steps(view, &new).pop(),
+                Some(UpgradeStep::Done { silent: vec!["n4".to_owned()] })
+            );
+        }
+    }
+
+    #[test]
+    fn even_a_dead_learner_stops_an_upgrade_that_raises_the_format() {
+        let mut view = outdated();
+        silence(&mut view, "n4");
+        let reason = refusal(&view);
+        assert!(
+            reason.starts_with("n4 is unreachable") && reason.contains("relupctl node remove n4"),
+            "{reason}"
+        );
+    }
+
+    #[test]
+    fn the_upgrade_ends_only_after_the_raise_which_no_rollout_blocks() {
+        let mut view = ClusterView { rollouts: vec!["r7".to_owned()], ..outdated() };
+        assert!(refusal(&view).contains("rollout r7 is in progress"));
+        for name in ["n1", "n2", "n3", "n4", "n5"] {
+            at(&mut view, name).version = NEW.to_owned();
+        }
+        assert_eq!(order(view), ["wait: the daemons have not raised the format to 15 yet"]);
     }
 
     #[test]

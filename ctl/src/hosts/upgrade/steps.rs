@@ -8,6 +8,7 @@ use crate::error::exit::Exit;
 use crate::error::{Context as _, describe};
 use crate::output::human;
 use crate::output::progress::Upload;
+use crate::prompt::confirm::confirm_if_interactive;
 use crate::transfer::push::CHUNK;
 use relupd_core::{Message, bail, message};
 use relupd_proto::api::v1::{self, HostUpgradePhase as Phase};
@@ -32,8 +33,36 @@ pub(crate) struct ClusterUpgrade {
 }
 
 impl ClusterUpgrade {
+    /// Prints the steps without taking them.
+    pub(crate) async fn dry_run(&self, session: &Session) -> anyhow::Result<Exit> {
+        let view = poll(session).await?;
+        self.announce(session, &view)?;
+        let steps = planner::all_steps(view, &self.package.new);
+        for step in &steps {
+            report(session, step)?;
+        }
+        match steps.last() {
+            Some(UpgradeStep::Refuse { reason }) => Err(reason.clone().into()),
+            Some(_) | None => Ok(Exit::Done),
+        }
+    }
+
+    /// Prints the planner's warnings, and returns whether it has any. Fails if the upgrade cannot take `--limit`.
+    fn announce(&self, session: &Session, view: &ClusterView) -> anyhow::Result<bool> {
+        let warnings = planner::warnings(view, &self.package.new);
+        for warning in &warnings {
+            emit(session, "warning", "", format!("warning: {warning}"))?;
+        }
+        if self.limit.is_some() {
+            planner::check_may_stop(view, &self.package.new)?;
+        }
+        Ok(!warnings.is_empty())
+    }
+
+    /// Takes the steps, until every host is upgraded or one of them stops the upgrade.
     pub(crate) async fn run(&self, session: &mut Session) -> anyhow::Result<Exit> {
         let mut upgraded = 0;
+        let mut is_announced = false;
         let mut wait = Wait::default();
         loop {
             let view = match poll(session).await {
@@ -46,6 +75,14 @@ impl ClusterUpgrade {
                 }
             };
             let step = planner::next_step(&view, &self.package.new);
+            if !is_announced {
+                is_announced = true;
+                if self.announce(session, &view)? && !matches!(step, UpgradeStep::Refuse { .. }) {
+                    confirm_if_interactive(session.format, "Continue?").await?;
+                    // The cluster may have changed while the question was open.
+                    continue;
+                }
+            }
             match &step {
                 UpgradeStep::Wait { reason } => {
                     wait.pause(reason.as_str().into(), self.timeout).await?;
@@ -215,7 +252,8 @@ impl Wait {
     }
 }
 
-pub(crate) async fn poll(session: &Session) -> anyhow::Result<ClusterView> {
+/// Asks every node for its version and its installer's progress.
+async fn poll(session: &Session) -> anyhow::Result<ClusterView> {
     let got = answer(session.upgrades().get_upgrade(v1::GetUpgradeRequest::default()).await)?;
     Ok(ClusterView {
         format: u16::try_from(got.format)?,
@@ -241,7 +279,7 @@ fn node(found: v1::NodeUpgrade) -> AskedNode {
     AskedNode { name: found.name, votes, leads: found.leader, drained: found.drained, daemon }
 }
 
-pub(crate) fn report(session: &Session, step: &UpgradeStep) -> anyhow::Result<()> {
+fn report(session: &Session, step: &UpgradeStep) -> anyhow::Result<()> {
     match step {
         UpgradeStep::Upgrade { node, because } => {
             emit(session, "upgrade", node, format!("{node}: {because}"))
