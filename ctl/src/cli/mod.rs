@@ -455,6 +455,7 @@ mod tests {
             ("secret set", "'secrets'"),
             ("drain web-1", "'node drain'"),
             ("stop", "'app stop'"),
+            ("cluster remove web-1 --yes", "`relupctl node remove NODE`"),
             ("deplyo", "'deploy'"),
         ] {
             assert!(error(words).contains(suggested), "{}", error(words));
@@ -515,13 +516,13 @@ mod tests {
     }
 
     #[test]
-    fn every_command_of_0_1_0_parses() {
+    fn the_common_commands_parse() {
         for line in [
             "relupctl cluster init",
             "relupctl cluster token --ttl 10m",
             "relupctl cluster join TOKEN",
             "relupctl cluster status",
-            "relupctl cluster remove beam2 --yes",
+            "relupctl node remove beam2 --yes",
             "relupctl cluster raise-format --yes",
             "relupctl cluster upgrade relupd_0.2.0-1_amd64.deb --dry-run",
             "relupctl upgrade key --key upgrade.pem",

@@ -1,4 +1,4 @@
-//! Suggests what an unknown top-level command may mean. clap only compares its spelling with the other top-level ones.
+//! Suggests what an unknown command may mean. clap only compares its spelling with the other commands of its group.
 
 use super::help::USAGE;
 use clap::Command;
@@ -20,13 +20,17 @@ const SYNONYMS: [(&[&str], &[&str]); 10] = [
 
 /// Replaces clap's suggestion if there is a better one. `definition` is the top-level command.
 pub(crate) fn with_suggestion(mut error: clap::Error, definition: &Command) -> clap::Error {
-    let is_top_level = error.get(ContextKind::Usage).is_some_and(|usage| usage.to_string().contains(USAGE));
-    let commands = match error.get(ContextKind::InvalidSubcommand) {
-        Some(ContextValue::String(word)) if is_top_level && error.kind() == ErrorKind::InvalidSubcommand => {
-            meanings(word, definition)
-        }
-        _ => Vec::new(),
+    let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
+    let word = match error.get(ContextKind::InvalidSubcommand) {
+        Some(ContextValue::String(word)) if error.kind() == ErrorKind::InvalidSubcommand => word.clone(),
+        _ => return error,
     };
+    if word == "remove" && usage.contains(" cluster ") {
+        error.remove(ContextKind::SuggestedSubcommand);
+        let tip = "to remove a node, run `relupctl node remove NODE`";
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    let commands = if usage.contains(USAGE) { meanings(&word, definition) } else { Vec::new() };
     if !commands.is_empty() {
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(commands));
     }

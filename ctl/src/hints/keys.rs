@@ -78,9 +78,7 @@ fn every_key_in_a_message_exists() {
         });
         settings.chain(section.captures_iter(message).map(|groups| groups[1].to_owned())).collect()
     };
-    let mut known = BTreeSet::from_iter(keys_of(problems).into_keys());
-    // The parser accepts this older spelling, but does not list it.
-    known.insert("upgrade.already_sick".to_owned());
+    let known = BTreeSet::from_iter(keys_of(problems).into_keys());
     check_all(150, find, |found| check_setting(&known, found));
 }
 

@@ -44,11 +44,9 @@ fn keys_in(parser: Parser, path: &str, open: &str, close: &str) -> BTreeMap<Stri
     keys
 }
 
-/// The keys that the spec's parser accepts without listing them: checks, and an older spelling.
+/// The keys of the checks, which the spec's parser accepts without listing them.
 fn unlisted_keys() -> Vec<String> {
-    let checks = CheckId::ALL.iter().flat_map(|check| [check.name(), check.number()]);
-    let keys =
-        checks.map(|check| format!("upgrade.checks.{check}")).chain(["upgrade.already_sick".to_owned()]);
+    let keys = CheckId::ALL.iter().map(|check| format!("upgrade.checks.{}", check.name()));
     keys.filter(|key| spec_problems(&format!("name = 'shop'\n{key} = 'refuse'")).is_empty()).collect()
 }
 

@@ -4,6 +4,8 @@
 //! ```text
 //! RECORD_INTERFACE=1 make check TESTS=interface::
 //! ```
+//!
+//! To withdraw an item, delete its lines, and add an upgrade step to the changelog.
 
 mod api;
 mod commands;
@@ -59,8 +61,8 @@ fn every_kind_of_item_is_recorded() {
         "metric relupd_webhook_failing",
         "spec build.image",
         "spec health.check.headers",
-        "spec upgrade.already_sick",
-        "spec upgrade.checks.P7",
+        "spec upgrade.already_unhealthy",
+        "spec upgrade.checks.native-libraries",
         "spec upgrade.old_code = \"kill\"",
     ] {
         assert!(released.lines().any(|line| line == item), "{item}");

@@ -86,8 +86,8 @@ async fn a_cluster_is_maintained() {
         .with(v1::RaiseFormatResponse { format: 16, notes: Vec::new() })
         .listen();
     snapshot(&daemon, "cluster_find", "cluster find 10.1.0.8:7400").await;
-    snapshot(&daemon, "cluster_remove_unconfirmed", "cluster remove web-2").await;
-    snapshot(&daemon, "cluster_remove", "cluster remove web-2 --yes").await;
+    snapshot(&daemon, "node_remove_unconfirmed", "node remove web-2").await;
+    snapshot(&daemon, "node_remove", "node remove web-2 --yes").await;
     snapshot(&daemon, "cluster_recover", "cluster recover --lost web-2 --lost web-3 --yes").await;
     snapshot(&daemon, "cluster_backup", "cluster backup relupd.backup").await;
     snapshot(&daemon, "cluster_backup_exists", "cluster backup relupd.backup").await;

@@ -11,7 +11,6 @@ use crate::error::suggestions::{self, elsewhere, here};
 use crate::files;
 use crate::hosts::backup_decrypt::PrivateKey;
 use crate::hosts::backup_encrypt::{NewBackup, PublicKeys};
-use crate::hosts::remove::{RemoveArgs, remove};
 use crate::output::{human, with_hints};
 use crate::project::git::Git;
 use crate::prompt::confirm::confirmed;
@@ -164,11 +163,6 @@ pub(crate) enum Command {
         #[arg(long, value_name = "FINGERPRINT", value_parser = ca::fingerprint)]
         ca: Option<Digest>,
     },
-    /// Permanently remove a node from the cluster
-    ///
-    /// Same as `relupctl node remove`.
-    #[command(after_long_help = "Example:\n  relupctl cluster remove web-2")]
-    Remove(RemoveArgs),
 }
 
 pub(crate) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit> {
@@ -213,7 +207,6 @@ pub(crate) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit>
         Command::Backup { file, .. } => backup(&session, &file, keys).await?,
         Command::Restore { file, decrypt_with } => restore(&session, &file, decrypt_with.as_deref()).await?,
         Command::RaiseFormat { yes } => raise_format(&session, yes).await?,
-        Command::Remove(args) => remove(args, &session).await?,
     }
     Ok(Exit::Done)
 }

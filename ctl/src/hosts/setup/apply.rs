@@ -269,7 +269,7 @@ impl Work {
                     "node {name} is alive again, so it is not replaced";
                     hint: "to add this host beside it, run setup without --lost"
                 );
-                let removed = self.shell(member).relupctl(&["cluster", "remove", "--yes", id], &[]).await;
+                let removed = self.shell(member).relupctl(&["node", "remove", "--yes", id], &[]).await;
                 removed.with_context(|| format!("cannot remove node {name}, which it replaces"))?;
                 self.report(node, &format!("removed node {name}, which it replaces"));
             }

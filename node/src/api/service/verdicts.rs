@@ -105,11 +105,8 @@ async fn verdict(
     {
         verdict = inspected;
     }
-    let verdict = under_policy(
-        verdict,
-        policy.map_or(&PreflightPolicy::default(), |policy| &policy.preflight),
-        state.format,
-    );
+    let verdict =
+        under_policy(verdict, policy.map_or(&PreflightPolicy::default(), |policy| &policy.preflight));
     Ok((verdict.to_string(), view::release::restart_reasons(&verdict)))
 }
 
