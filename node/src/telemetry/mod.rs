@@ -3,6 +3,7 @@
 mod apps;
 mod cluster;
 pub mod metrics;
+mod renamed;
 mod sites;
 
 pub use metrics::Metrics;
@@ -23,6 +24,9 @@ pub const LEVEL_VARIABLE: &str = "RELUPD_LOG";
 /// Hides raft-rs's messages below warning level; relupd-raft logs what operators need. Add `raft=debug` to see them.
 const QUIET: &str = "raft=warn";
 
+/// The target of errors in the filter itself, which no filter can hide.
+const FILTER_TARGET: &str = "relupd::log_filter";
+
 /// Initializes logging. Call it once per process.
 pub fn init_logging(settings: &LogSettings) -> Result<(), Message> {
     let level = std::env::var(LEVEL_VARIABLE)
@@ -35,10 +39,12 @@ pub fn init_logging(settings: &LogSettings) -> Result<(), Message> {
     let journal = if needs_fields { tracing_journald::layer().ok() } else { None };
     // The last directive for a target wins, so no configured level can hide the audit trail.
     let audit = format!("{}={}", trail::TARGET, if journal.is_some() { "off" } else { "info" });
-    let filter = EnvFilter::try_new(format!("{QUIET},{},{audit}", read.text)).map_err(|error| {
-        let hint = "use e.g. \"debug\" or \"info,relupd::agent=debug\"";
-        causes(&error).context(format!("{LEVEL_VARIABLE}={level:?} is not a log level")).with_hint(hint)
-    })?;
+    let filter = EnvFilter::try_new(format!("{QUIET},{},{audit},{FILTER_TARGET}=error", read.text)).map_err(
+        |error| {
+            let hint = "use e.g. \"debug\" or \"info,relupd::agent=debug\"";
+            causes(&error).context(format!("{LEVEL_VARIABLE}={level:?} is not a log level")).with_hint(hint)
+        },
+    )?;
     let layer: Box<dyn Layer<Registry> + Send + Sync> = match settings.format {
         LogFormat::Human => {
             fmt::layer().with_writer(io::stderr).with_ansi(io::stderr().is_terminal()).boxed()
@@ -59,6 +65,10 @@ pub fn init_logging(settings: &LogSettings) -> Result<(), Message> {
     subscriber.try_init().map_err(|error| causes(&error).context("cannot initialize logging"))?;
     if let Some(word) = read.unknown {
         tracing::warn!(word, "unknown log level, using info (valid: error, warn, info, debug, trace)");
+    }
+    // Refusing to start would leave the host's apps unmanaged, or fail its upgrade, for the sake of a debug log.
+    for (old, new) in renamed::renamed_targets(&read.text) {
+        tracing::error!(target: FILTER_TARGET, "the log filter names {old}, which no longer exists; write {new} instead");
     }
     Ok(())
 }
