@@ -128,8 +128,8 @@ pub(crate) enum Command {
     Notify(notify::Command),
     /// Create and maintain a cluster
     ///
-    /// `relupctl setup` creates the cluster and adds hosts for you. These commands upgrade relupd, make backups, remove
-    /// lost nodes and recover from a loss of quorum. They can also form a cluster by hand.
+    /// `relupctl setup` creates the cluster and adds hosts for you. These commands upgrade relupd, make backups
+    /// and recover from a loss of quorum. They can also form a cluster by hand.
     #[command(subcommand, after_long_help = "Example:\n  relupctl cluster status")]
     Cluster(cluster::Command),
     /// Manage operators and their remote access

@@ -1,6 +1,6 @@
 //! Formats a plan.
 
-use super::checks::{Grouped, checks_text, reason_text};
+use super::checks::{Grouped, check_id, checks_text, reason_text};
 use super::plan_nodes;
 use crate::output::{human, table, with_hints};
 use relupd_core::checks::CheckId;
@@ -43,8 +43,7 @@ pub(crate) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
     parts.extend(passed_over(plan));
     // A verdict is not repeated as a check.
     let is_listed = |check: &&v1::Check| {
-        super::checks::check_id(check) != Some(CheckId::DerivedRelup)
-            || check.result() == v1::CheckResult::Unknown
+        check_id(check) != Some(CheckId::DerivedRelup) || check.result() == v1::CheckResult::Unknown
     };
     let listed: Vec<Vec<_>> = plan
         .steps
