@@ -128,8 +128,8 @@ pub(crate) enum Command {
     Notify(notify::Command),
     /// Create and maintain a cluster
     ///
-    /// `relupctl setup` creates the cluster and adds hosts for you. These commands upgrade relupd, make backups, remove
-    /// lost nodes and recover from a loss of quorum. They can also form a cluster by hand.
+    /// `relupctl setup` creates the cluster and adds hosts for you. These commands upgrade relupd, make backups
+    /// and recover from a loss of quorum. They can also form a cluster by hand.
     #[command(subcommand, after_long_help = "Example:\n  relupctl cluster status")]
     Cluster(cluster::Command),
     /// Manage operators and their remote access
@@ -455,6 +455,7 @@ mod tests {
             ("secret set", "'secrets'"),
             ("drain web-1", "'node drain'"),
             ("stop", "'app stop'"),
+            ("cluster remove web-1 --yes", "`relupctl node remove NODE`"),
             ("deplyo", "'deploy'"),
         ] {
             assert!(error(words).contains(suggested), "{}", error(words));
@@ -515,13 +516,13 @@ mod tests {
     }
 
     #[test]
-    fn every_command_of_0_1_0_parses() {
+    fn the_common_commands_parse() {
         for line in [
             "relupctl cluster init",
             "relupctl cluster token --ttl 10m",
             "relupctl cluster join TOKEN",
             "relupctl cluster status",
-            "relupctl cluster remove beam2 --yes",
+            "relupctl node remove beam2 --yes",
             "relupctl cluster raise-format --yes",
             "relupctl cluster upgrade relupd_0.2.0-1_amd64.deb --dry-run",
             "relupctl upgrade key --key upgrade.pem",

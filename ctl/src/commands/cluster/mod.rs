@@ -11,7 +11,6 @@ use crate::error::suggestions::{self, elsewhere, here};
 use crate::files;
 use crate::hosts::backup_decrypt::PrivateKey;
 use crate::hosts::backup_encrypt::{NewBackup, PublicKeys};
-use crate::hosts::remove::{RemoveArgs, remove};
 use crate::output::{human, with_hints};
 use crate::project::git::Git;
 use crate::prompt::confirm::confirmed;
@@ -164,11 +163,6 @@ pub(crate) enum Command {
         #[arg(long, value_name = "FINGERPRINT", value_parser = ca::fingerprint)]
         ca: Option<Digest>,
     },
-    /// Permanently remove a node from the cluster
-    ///
-    /// Same as `relupctl node remove`.
-    #[command(after_long_help = "Example:\n  relupctl cluster remove web-2")]
-    Remove(RemoveArgs),
 }
 
 pub(crate) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit> {
@@ -189,7 +183,12 @@ pub(crate) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit>
     {
         return crate::hosts::backup::take(&remote, file, keys, scope.global.output).await;
     }
-    let session = scope.connect().await?;
+    let session = match command {
+        Command::Upgrade(_) | Command::Backup { .. } | Command::Status { .. } => {
+            scope.connect_to_any_version().await?
+        }
+        _ => scope.connect().await?,
+    };
     match command {
         Command::Ca => ca::show(&session).await?,
         Command::RotateCa(args) => return ca::rotate(args, session).await,
@@ -208,7 +207,6 @@ pub(crate) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit>
         Command::Backup { file, .. } => backup(&session, &file, keys).await?,
         Command::Restore { file, decrypt_with } => restore(&session, &file, decrypt_with.as_deref()).await?,
         Command::RaiseFormat { yes } => raise_format(&session, yes).await?,
-        Command::Remove(args) => remove(args, &session).await?,
     }
     Ok(Exit::Done)
 }
@@ -251,10 +249,7 @@ async fn status(session: &Session, with_state_digest: bool) -> anyhow::Result<()
     let request = v1::GetStatusRequest { with_state_digest, with_traffic: false };
     let status = answer(session.cluster().get_status(request).await)?;
     let has_digest = status.cluster.as_ref().is_some_and(|cluster| !cluster.state_digest.is_empty());
-    ensure!(
-        has_digest || !with_state_digest,
-        "the node returned no digest: it is not in a cluster, or its relupd is older than this relupctl"
-    );
+    ensure!(has_digest || !with_state_digest, "the node returned no digest: it is not in a cluster");
     let cluster = present(status.cluster)?;
     session.format.print(&cluster, |cluster| cluster_text(cluster, human::now(), session.verbose))
 }
