@@ -68,7 +68,7 @@ release-check:
 test-all:
 	@$(XTASK) all $(SUITES) $(STEPS)
 
-# Upgrades hosts from each released version to this one, and back. Needs root. To select one: RELEASED=0.6.0
+# Upgrades hosts from the last two releases to this one, and back to the previous one. Needs root. To select one: RELEASED=0.6.0
 upgrade:
 	@$(XTASK) all upgrade
 

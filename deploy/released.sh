@@ -1,18 +1,14 @@
 #!/bin/sh
 # released.sh VERSION [programs|optimized]: unpacks the sources of a released relupd below target/released, and prints that
 # folder; or builds its programs there, and prints theirs.
-# released.sh alone prints the released versions.
+# released.sh alone prints the last two released versions.
 set -eu
 cd "$(dirname "$0")/.."
 case ${1:-} in
-'') echo 0.1.0 0.2.0 0.3.0 0.4.0 0.5.0 0.6.0; exit ;;
-0.1.0) commit=3e72431 ;;
-0.2.0) commit=b74681a ;;
-0.3.0) commit=f0c89cf2 ;;
-0.4.0) commit=4f123960 ;;
+'') echo 0.5.0 0.6.0; exit ;;
 0.5.0) commit=0700c77c ;;
 0.6.0) commit=ee1fc781 ;;
-*) echo "relupd $1 was never released" >&2; exit 2 ;;
+*) echo "relupd $1 is not one of the last two releases" >&2; exit 2 ;;
 esac
 folder=target/released/$1
 mkdir -p target/released
@@ -26,8 +22,6 @@ if [ ! -e "$folder/Cargo.toml" ]; then
     rm -rf "$folder.new"
     mkdir -p "$folder.new"
     git archive "$commit" | tar -xm -C "$folder.new"
-    # With this feature of its tests, 0.1.0 would read a format that was never released.
-    sed -i 's/, "next-format"//' "$folder.new/node/sim/Cargo.toml"
     mv "$folder.new" "$folder"
 fi
 case ${2:-} in

@@ -57,7 +57,7 @@ pub struct CellOutcome {
 pub enum ReleaseLayout {
     /// Each release on its own
     Whole,
-    /// Releases that share a lib/, as in format 1
+    /// Releases that share a lib/, as 0.1.0 placed them
     Shared,
     /// 0.1.0 in the shared layout, all others on their own
     Mixed,
@@ -233,7 +233,7 @@ impl CellTransition {
         TRANSITIONS.into_iter().find(|transition| transition.name == name)
     }
 
-    /// Releases that share a `lib/` belong to a cluster of format 1, where settings have no numbers and releases stay.
+    /// Whether this transition is played in this layout. A new release is never placed in the shared one.
     pub(super) fn is_possible_with(&self, layout: ReleaseLayout) -> bool {
         // The proxy does not depend on the layout, so one is enough.
         if self.is_proxied {

@@ -35,9 +35,9 @@ async fn a_host_that_is_down_is_reported_as_unreachable_and_its_app_as_unknown()
     }
 
     // The wrong node: it is alive, and the quorum depends on it.
-    let refused = ctl.expect_refusal(&["cluster", "remove", "n3", "--yes"]).await.unwrap();
+    let refused = ctl.expect_refusal(&["node", "remove", "n3", "--yes"]).await.unwrap();
     assert_says(&refused, &["only 1 of 3 voters", "n2"]);
-    ctl.run(&["cluster", "remove", "n2", "--yes"]).await.unwrap();
+    ctl.run(&["node", "remove", "n2", "--yes"]).await.unwrap();
     ctl.run(&["cluster", "token"]).await.unwrap();
 }
 

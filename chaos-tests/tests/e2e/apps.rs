@@ -133,8 +133,10 @@ async fn an_app_without_a_top_supervisor_survives_a_plan_and_is_upgraded() {
     let ended = test.ctl().watch_to_end(&rollout).await.unwrap();
     assert_eq!(ended.summary.phase, "completed", "{}", ended.summary.reason);
     let checks = &ended.nodes[0].checks;
-    let found =
-        checks.iter().find(|check| check.name.starts_with("P11")).unwrap_or_else(|| panic!("{checks:?}"));
+    let found = checks
+        .iter()
+        .find(|check| check.name.starts_with("suspendable-processes"))
+        .unwrap_or_else(|| panic!("{checks:?}"));
     assert_says(
         &found.reason,
         &["the top process of 'gen-top' is no supervisor", "'deaf-top' does not answer"],

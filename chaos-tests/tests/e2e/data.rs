@@ -28,10 +28,10 @@ async fn overlap_warns_of_data_files_is_refused_for_dets_and_never_blocks_a_roll
     let dets = format!("dets:open_file(orders, [{{file, \"{directory}/orders\"}}])");
 
     hold(&format!("file:open(\"{directory}/cart.sqlite3\", [read, write, raw])")).await;
-    assert_check(&ctl.plan(app, "0.2.0").await.unwrap(), "P20", "warning", &["cart.sqlite3"]);
+    assert_check(&ctl.plan(app, "0.2.0").await.unwrap(), "data-files", "warning", &["cart.sqlite3"]);
     hold(&dets).await;
-    assert_check(&ctl.plan(app, "0.2.0").await.unwrap(), "P20", "failed", &["DETS", "orders"]);
-    assert_says(&ctl.roll(app, "0.2.0").await.unwrap().summary.reason, &["P20"]);
+    assert_check(&ctl.plan(app, "0.2.0").await.unwrap(), "data-files", "failed", &["DETS", "orders"]);
+    assert_says(&ctl.roll(app, "0.2.0").await.unwrap().summary.reason, &["data-files"]);
 
     test.apply(&SpecConfig { upgrade: "method = \"restart\"\nchecks.data-files = \"warn\"", ..spec.clone() })
         .await;
@@ -52,20 +52,25 @@ async fn a_new_node_name_is_a_warning_and_is_refused_if_it_orphans_a_schema() {
     crowd.apply(&tls).await.unwrap();
     assert_check(
         &crowd.ctl.plan_settings(APP).await.unwrap(),
-        "P17",
+        "node-name",
         "warning",
         &["nonode@nohost", "crowd@n1"],
     );
 
     let create = "ok = mnesia:create_schema([node()]), ok = mnesia:start(), mnesia:create_table(rows, [{disc_copies, [node()]}]).";
     assert_eq!(crowd.rpc(create).await.unwrap(), "{atomic,ok}");
-    assert_check(&crowd.ctl.plan_settings(APP).await.unwrap(), "P17", "failed", &["Mnesia.nonode@nohost"]);
+    assert_check(
+        &crowd.ctl.plan_settings(APP).await.unwrap(),
+        "node-name",
+        "failed",
+        &["Mnesia.nonode@nohost"],
+    );
     crowd.apply("environment.ERL_FLAGS = \"-sname other@localhost\"").await.unwrap();
     let plan = crowd.ctl.plan_settings(APP).await.unwrap();
-    assert_check(&plan, "P17", "failed", &["other@localhost"]);
-    assert_says(&crowd.ctl.carry_out(&plan).await.unwrap().summary.reason, &["P17"]);
+    assert_check(&plan, "node-name", "failed", &["other@localhost"]);
+    assert_says(&crowd.ctl.carry_out(&plan).await.unwrap().summary.reason, &["node-name"]);
     assert_eq!(crowd.rpc("mnesia:table_info(rows, size).").await.unwrap(), "0");
 
     crowd.apply("environment.COLOUR = \"blue\"").await.unwrap();
-    assert_check(&crowd.ctl.plan_settings(APP).await.unwrap(), "P17", "passed", &[]);
+    assert_check(&crowd.ctl.plan_settings(APP).await.unwrap(), "node-name", "passed", &[]);
 }

@@ -111,7 +111,7 @@ async fn reverted_rollout(upgrade: &'static str, page: &str) -> String {
     assert_eq!(ended.summary.phase, "reverted", "{}", ended.summary.reason);
     test.wait_until_all_run("0.1.0").await.unwrap();
     let shown = test.ctl().rollout(&ended.summary.id).await.unwrap();
-    assert!(shown.nodes[0].checks.iter().any(|check| check.name == "P3"), "{shown:?}");
+    assert!(shown.nodes[0].checks.iter().any(|check| check.name == "relup"), "{shown:?}");
     ended.summary.reason
 }
 

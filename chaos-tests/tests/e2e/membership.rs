@@ -54,7 +54,7 @@ async fn a_node_that_missed_a_rollout_catches_up_when_it_returns() {
 async fn a_removed_node_cannot_return() {
     let mut test = TestCluster::formed(3).await;
     let ctl = test.ctl();
-    let output = ctl.expect_refusal(&["cluster", "remove", "n9", "--yes"]).await.unwrap();
+    let output = ctl.expect_refusal(&["node", "remove", "n9", "--yes"]).await.unwrap();
     assert_says(&output, &["n9"]);
     ctl.run(&["node", "remove", "n3", "--yes"]).await.unwrap();
     wait::until("the node is gone", Duration::from_secs(30), async || {
@@ -132,7 +132,7 @@ async fn wait_until_connected(test: &TestCluster) {
 async fn a_removed_node_reports_its_removal_and_keeps_its_app() {
     let mut test = TestCluster::installed(3, &["0.1.0"]).await;
     let (_, app) = test.cluster.apps().remove(2);
-    test.ctl().run(&["cluster", "remove", "n3", "--yes"]).await.unwrap();
+    test.ctl().run(&["node", "remove", "n3", "--yes"]).await.unwrap();
     let removed = test.cluster.ctl(2);
     for _ in 0..2 {
         wait::until("the node knows that it was removed", PATIENCE, async || {
@@ -158,7 +158,7 @@ async fn a_removed_node_that_joins_again_takes_over_its_running_vm() {
     let mut test = TestCluster::installed(2, &["0.1.0", "0.2.0"]).await;
     let (ctl, (_, app)) = (test.ctl(), test.cluster.apps().remove(1));
     let old = AppSnapshot::take(app).await.unwrap();
-    ctl.run(&["cluster", "remove", "n2", "--yes"]).await.unwrap();
+    ctl.run(&["node", "remove", "n2", "--yes"]).await.unwrap();
     let rolled = ctl.roll(APP, "0.2.0").await.unwrap();
     assert_eq!(rolled.summary.phase, "completed", "{}", rolled.summary.reason);
 

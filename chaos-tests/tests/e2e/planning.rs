@@ -23,7 +23,7 @@ async fn answered_plan(ctl: &Ctl, version: &str, nodes: Range<usize>) -> PlanJso
             plan.steps[node].preflight_check(key).is_some_and(|check| check.result == "passed")
         };
         // This check depends on the running VM.
-        Ok(nodes.clone().all(|node| passed(node, "P9")).then_some(plan))
+        Ok(nodes.clone().all(|node| passed(node, "release-handler")).then_some(plan))
     };
     wait::until("nodes respond in time", Duration::from_secs(120), answered).await.unwrap()
 }
@@ -47,15 +47,24 @@ async fn a_plan_shows_what_is_wrong_with_a_node_before_anything_is_touched() {
 
     let plan = answered_plan(&ctl, "0.2.0", 0..2).await;
     assert_eq!(plan.order(), names);
-    let (result, reason) = check_result(&plan, 1, "P8");
+    let (result, reason) = check_result(&plan, 1, "permissions");
     assert_eq!(result, "failed");
     assert_says(reason, &[&libraries.to_string_lossy(), "is writable by its group or by other users"]);
-    assert_says(&plan.steps[1].preflight_check("P8").unwrap().remedy, &["chmod go-w"]);
-    for key in ["P6", "P9", "P13"] {
+    assert_says(&plan.steps[1].preflight_check("permissions").unwrap().remedy, &["chmod go-w"]);
+    for key in ["current-version", "release-handler", "clean-state"] {
         assert_eq!(check_result(&plan, 1, key).0, "passed", "{plan:?}");
     }
     // A release is not placed on a node with a failed check, so checks of its code stay unknown there.
-    for key in ["P1", "P2", "P3", "P4", "P7", "P10", "P12", "P14"] {
+    for key in [
+        "release-present",
+        "same-erts",
+        "relup",
+        "relup-modules",
+        "native-libraries",
+        "relup-accepted",
+        "old-code",
+        "boot",
+    ] {
         let (result, reason) = check_result(&plan, 1, key);
         assert_eq!(result, "unknown", "{plan:?}");
         assert_says(reason, &["the release is not on this node"]);
@@ -93,16 +102,16 @@ async fn a_plan_names_processes_that_a_hot_upgrade_would_kill() {
     let test = TestCluster::installed_as(1, &["0.1.0", "0.2.0"], &SpecConfig { upgrade, ..quick() }).await;
     let (ctl, (_, app)) = (test.ctl(), test.cluster.apps().remove(0));
     let clean = answered_plan(&ctl, "0.2.0", 0..1).await;
-    assert_eq!(check_result(&clean, 0, "P12").0, "passed");
+    assert_eq!(check_result(&clean, 0, "old-code").0, "passed");
     for page in ["/linger", "/reload"] {
         http::get(app, page).await.unwrap();
     }
     let named = async || {
         let plan = answered_plan(&ctl, "0.2.0", 0..1).await;
-        let (result, reason) = check_result(&plan, 0, "P12");
+        let (result, reason) = check_result(&plan, 0, "old-code");
         assert_eq!(result, "not_hot");
         assert_says(reason, &["shop_lingering", "shop_routes"]);
-        assert_ne!(check_result(&plan, 0, "P10").0, "unknown", "{plan:?}");
+        assert_ne!(check_result(&plan, 0, "relup-accepted").0, "unknown", "{plan:?}");
     };
     named().await;
     let output = ctl.run(&["plan", APP, "0.2.0"]).await.unwrap().stdout;

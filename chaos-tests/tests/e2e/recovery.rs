@@ -96,7 +96,7 @@ async fn the_learner_of_two_nodes_can_recover_the_cluster() {
     })
     .await
     .unwrap();
-    let output = other.expect_refusal(&["cluster", "remove", "n1", "--yes"]).await.unwrap();
+    let output = other.expect_refusal(&["node", "remove", "n1", "--yes"]).await.unwrap();
     assert_says(&output, &["only voter", "relupctl cluster recover --lost n1", "on n2"]);
     test.cluster.kill_daemon(0).unwrap();
     recover(&other, &["n1"]).await;

@@ -81,7 +81,7 @@ async fn a_hot_upgrade_that_does_not_start_a_new_child_is_rolled_back_unless_all
     ctl.run(&[&make[..], &[&appup.to_string_lossy()]].concat()).await.unwrap();
 
     let plan = ctl.plan(APP, "0.4.0").await.unwrap();
-    let check = plan.steps[0].preflight_check("P4c").unwrap_or_else(|| panic!("{plan:?}"));
+    let check = plan.steps[0].preflight_check("relup-children").unwrap_or_else(|| panic!("{plan:?}"));
     // The child's id is computed when the supervisor starts, so the files only show that a child may be
     // missing.
     assert_eq!(check.result, "warning", "{check:?}");

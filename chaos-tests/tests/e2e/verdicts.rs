@@ -25,7 +25,7 @@ fn recording<'s>(
 fn verdict(changes: &Changes, seen: Option<&Inspection>, upgrade: &str) -> UpgradeVerdict {
     let policy = spec::parse(&format!("name = 'shop'\n[upgrade]\n{upgrade}")).unwrap().upgrade;
     let accepted = policy.hot.for_rollout(policy.hot_options().is_required).accepted();
-    under_policy(verdict_on(changes, seen, &accepted), &policy.preflight, Format::NEWEST)
+    under_policy(verdict_on(changes, seen, &accepted), &policy.preflight)
 }
 
 /// The verdict's line, and everything that `--verbose` adds.

@@ -17,7 +17,7 @@ pub(crate) fn check(root: &Path, version: &str) -> anyhow::Result<()> {
     let all = all(root)?;
     ensure!(
         all.iter().any(|released| released == version),
-        "relupd {version:?} was never released; choose from: {}",
+        "relupd {version:?} is not one of the last two releases; choose from: {}",
         all.join(" ")
     );
     Ok(())

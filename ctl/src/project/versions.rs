@@ -123,8 +123,7 @@ impl Wanted {
         for directory in project.ancestors().take(top.unwrap_or_default() + 1) {
             for file in FILES {
                 let Ok(bytes) = files::read(&directory.join(file), files::MAX_TEXT_MIB) else { continue };
-                let text =
-                    saved::text(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
+                let text = saved::lossy_text(&bytes);
                 match of_manager(file, &text) {
                     Some(versions) => wanted.add(file, versions),
                     None => wanted.invalid = Some(file),

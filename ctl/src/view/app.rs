@@ -67,5 +67,5 @@ pub(crate) fn app_text(app: &v1::App, verbose: bool) -> String {
     } else {
         instances_text("node", |instance| instance.node_name.as_str(), &app.instances, verbose)
     };
-    format!("{head}\n\n{nodes}\n\nspec:\n{}", app.spec.trim())
+    format!("{head}\n\n{nodes}\n\nspec:\n{}", relupd_core::spec::respell(&app.spec).trim())
 }

@@ -1,7 +1,7 @@
 //! Lists the results of preflight checks.
 
 use crate::output::{human, one_line, with_hints};
-use relupd_core::checks::{CheckId, CheckName};
+use relupd_core::checks::CheckName;
 use relupd_proto::api::v1;
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ pub(crate) fn checks_text<'a>(
     for result in [Failed, NotHot, Unspecified, Warning] {
         for (node, checks) in &nodes {
             for check in checks.iter().filter(|check| check.result() == result) {
-                let label = CheckName::from(check.name.as_str()).label_without_number();
+                let label = CheckName::from_api(&check.name).label();
                 let mut text = format!("{label}: {}", human::label(result));
                 let details = [("", &check.reason), ("hint: ", &check.remedy)];
                 for (label, detail) in details.into_iter().filter(|(_, detail)| !detail.is_empty()) {
@@ -43,17 +43,11 @@ pub(crate) fn checks_text<'a>(
     found.text()
 }
 
-/// Which check a result belongs to. Its name starts with the check's name or, from relupd 0.6.0, with its number.
-pub(super) fn check_id(check: &v1::Check) -> Option<CheckId> {
-    let first = check.name.split(' ').next()?;
-    CheckId::with_name(first).or_else(|| CheckId::with_number(first))
-}
-
 /// Groups the names of checks by reason.
 fn keys_by_reason<'a>(checks: impl Iterator<Item = &'a v1::Check>) -> BTreeMap<&'a str, Vec<&'a str>> {
     let mut reasons: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for check in checks {
-        let key = check_id(check).map_or(check.name.as_str(), |id| id.name());
+        let key = CheckName::from_api(&check.name).id.map_or(check.name.as_str(), |id| id.name());
         let keys = reasons.entry(&check.reason).or_default();
         if !keys.contains(&key) {
             keys.push(key);

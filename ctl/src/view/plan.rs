@@ -1,9 +1,9 @@
 //! Formats a plan.
 
-use super::checks::{Grouped, check_id, checks_text, reason_text};
+use super::checks::{Grouped, checks_text, reason_text};
 use super::plan_nodes;
 use crate::output::{human, table, with_hints};
-use relupd_core::checks::CheckId;
+use relupd_core::checks::CheckName;
 use relupd_core::message;
 use relupd_proto::api::v1;
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub(crate) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
     parts.extend(passed_over(plan));
     // A verdict is not repeated as a check.
     let is_listed = |check: &&v1::Check| {
-        check_id(check) != Some(CheckId::DerivedRelup) || check.result() == v1::CheckResult::Unknown
+        CheckName::from_api(&check.name) != CheckName::DERIVED || check.result() == v1::CheckResult::Unknown
     };
     let listed: Vec<Vec<_>> = plan
         .steps

@@ -176,12 +176,12 @@ pub(super) fn passed() -> Vec<v1::Check> {
         result: v1::CheckResult::Passed.into(),
         ..Default::default()
     };
-    ["P1", "P2", "P3", "P4"].map(check).to_vec()
+    ["release-present", "same-erts", "relup", "relup-modules"].map(check).to_vec()
 }
 
 pub(super) fn not_hot() -> v1::Check {
     v1::Check {
-        name: "P4 relup covers every changed module".to_owned(),
+        name: "relup-modules relup covers every changed module".to_owned(),
         result: v1::CheckResult::NotHot.into(),
         reason: "the relup's forward script omits shop_routes, leaving old code loaded".to_owned(),
         remedy: "add the modules to the appup and regenerate the relup".to_owned(),
@@ -190,7 +190,7 @@ pub(super) fn not_hot() -> v1::Check {
 
 pub(super) fn failed() -> v1::Check {
     v1::Check {
-        name: "P8 ownership, permissions and disk space".to_owned(),
+        name: "permissions ownership, permissions and disk space".to_owned(),
         result: v1::CheckResult::Failed.into(),
         reason: "/opt/shop/versions is writable by its group or by other users".to_owned(),
         remedy: "run `chmod go-w` on it".to_owned(),

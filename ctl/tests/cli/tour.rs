@@ -400,8 +400,11 @@ async fn a_plan_lists_the_checks_that_did_not_pass() {
         checks: vec![not_hot()],
         ..step(3, Vec::new())
     };
-    let second =
-        vec![failed(), unknown("P1 release is placed"), unknown("P4 consolidated protocols are unchanged")];
+    let second = vec![
+        failed(),
+        unknown("release-present release is placed"),
+        unknown("relup-modules consolidated protocols are unchanged"),
+    ];
     let daemon = plan(vec![step(1, [passed(), vec![not_hot()]].concat()), step(2, second), silent]).listen();
     snapshot(&daemon, "plan_refused", "plan shop 0.2.0").await;
 

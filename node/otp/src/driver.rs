@@ -290,8 +290,7 @@ impl Installer for ErlangDriver {
     }
 
     async fn commit(&self, transition: &Transition) -> Result<()> {
-        self.committer.make_permanent(&transition.to.version).await?;
-        self.start_settings.committed().await
+        self.committer.make_permanent(&transition.to.version).await
     }
 
     async fn restore(&self, transition: &Transition, strategy: RollbackStrategy) -> Result<()> {

@@ -73,7 +73,7 @@ impl Responder for LocalResponder {
         let app = state.apps.get(&question.app);
         let app =
             app.ok_or_else(|| message!("app {} is not known here yet", question.app; hint: "plan again"))?;
-        let [from, to] = question.settings.unwrap_or([SettingsId::UNNUMBERED; 2]);
+        let [from, to] = question.settings;
         let proxy = proxy_check(&self.node, &self.open, &self.proxy, app, to).await.map(PlannedCheck::from);
         let packages = check_packages(&app.spec.packages).await;
         let driver = self.open.get(&question.app);
@@ -91,7 +91,7 @@ impl Responder for LocalResponder {
                 hint: "see `relupctl app show {0}` for the reason", question.app
             )
         })?;
-        driver.checks.work_on(question.plan).await;
+        driver.checks.work_on(Some(question.plan)).await;
         let transition = Transition {
             from: question.from.clone().map(|version| Revision { version, settings: from }),
             to: Revision { version: question.to.version.clone(), settings: to },
@@ -121,13 +121,13 @@ impl Responder for LocalResponder {
         found.extend(packages);
         planned.finished.set(found.clone());
         // A hot upgrade may turn out to need a restart. If it does not, the requesting node drops these checks.
-        let may_restart = question.method == Method::Hot && question.settings.is_some();
+        let may_restart = question.method == Method::Hot;
         let may_overlap =
             question.method == Method::Overlap || (may_restart && app.spec.upgrade.overlap.is_some());
         if may_overlap {
             found.extend(driver.checks.overlap_checks().await.map_err(cannot_check)?);
         }
-        if question.settings.is_some() && found.iter().any(is_placed) {
+        if found.iter().any(is_placed) {
             let settings = self
                 .node
                 .start_settings_in(&state, &app.spec_with(to), to)

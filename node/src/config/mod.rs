@@ -215,10 +215,6 @@ mod tests {
             ("", "info"),
             ("err", "error"),
             ("debug,", "debug"),
-            (
-                "info,relupd::consensus::quic=debug",
-                "info,relupd::consensus::quic=debug,relupd_raft::quic=debug",
-            ),
             ("info, relupd::agent=warning", "info,relupd::agent=warn"),
             ("info, relupd::agent = debug", "info,relupd::agent=debug"),
             ("info,quinn", "info,quinn"),

@@ -146,30 +146,8 @@ pub fn directives(text: &str) -> Directives {
         None if has_level && known(word).is_none() => word.to_owned(),
         None => level(word),
     });
-    let text = directives.flat_map(with_moved_modules).collect::<Vec<_>>().join(",");
+    let text = directives.collect::<Vec<_>>().join(",");
     Directives { text: if text.is_empty() { "info".to_owned() } else { text }, unknown }
-}
-
-/// Modules that were part of the crate `relupd` in 0.2.0, with the log targets that they have now.
-const MOVED: [(&str, &str); 11] = [
-    ("relupd::audit", "relupd_otp::audit"),
-    ("relupd::consensus", "relupd_raft"),
-    ("relupd::daemon", "relupd::apps"),
-    ("relupd::driver", "relupd_host"),
-    ("relupd::driver", "relupd_otp"),
-    ("relupd::driver::erlang", "relupd_otp"),
-    ("relupd::identity", "relupd_net::identity"),
-    ("relupd::membership", "relupd_net::membership"),
-    ("relupd::peers", "relupd_net::peers"),
-    ("relupd::service", "relupd_host::service"),
-    ("relupd::transport", "relupd_net::transport"),
-];
-
-/// Keeps a filter that names a moved module working.
-fn with_moved_modules(directive: String) -> Vec<String> {
-    let moved = MOVED.iter().filter_map(|(old, new)| Some(format!("{new}{}", directive.strip_prefix(old)?)));
-    let moved = Vec::from_iter(moved);
-    [vec![directive], moved].concat()
 }
 
 fn known(word: &str) -> Option<String> {

@@ -34,7 +34,7 @@ const HOW_TO_REJOIN: &str =
 pub(super) async fn find(member: &RunningMember, settings: &Settings) -> Vec<Message> {
     let (state, me) = (member.cluster().state(), member.cluster().me());
     let Ok(own) = state.present(me) else { return Vec::new() };
-    let renamed = (own.name != settings.node_name).then(|| renamed(&state, own, &settings.node_name));
+    let renamed = (own.name != settings.node_name).then(|| renamed(own, &settings.node_name));
     let certificate = validity_problem(member.transport.credentials().validity(), wall());
     let outdated: Vec<Message> = member
         .outdated_apps
@@ -93,16 +93,11 @@ fn restart_notes(node: &str, tasks: &RestartedTasks) -> Vec<Message> {
     notes.collect()
 }
 
-fn renamed(state: &ClusterState, node: &NodeRecord, host: &str) -> Message {
-    let (name, node) = (&node.name, node.id);
-    let rename = Command::RenameNode { node, name: host.to_owned() };
-    let by_command = match state.refuse_newer(&rename) {
-        Ok(()) => format!("rename the node with `relupctl node rename {name} {host}`, or "),
-        Err(_) => String::new(),
-    };
+fn renamed(node: &NodeRecord, host: &str) -> Message {
+    let name = &node.name;
     message!(
         "this host was renamed to {host}, but its node is still named {name}";
-        hint: "{by_command}set `name = \"{name}\"` in `[node]` of relupd.toml"
+        hint: "rename the node with `relupctl node rename {name} {host}`, or set `name = \"{name}\"` in `[node]` of relupd.toml"
     )
 }
 

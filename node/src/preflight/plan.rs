@@ -49,7 +49,7 @@ pub(crate) async fn ask_plan(
         let judged = |found| {
             with_policy(&app.spec, found)
                 .map(|check| if plan.runs_tasks { check.before_tasks() } else { check })
-                .map(|check| plan.kind().relax(check.with_effective_severity(&plan.purpose, state.format)))
+                .map(|check| plan.kind().relax(check.with_effective_severity(&plan.purpose)))
         };
         *answer = answer.drain(..).map(judged).collect();
         // The checks that turn an overlap into a hold are kept, because they are its reason.

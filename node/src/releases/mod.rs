@@ -225,6 +225,8 @@ impl NodeReleases {
         directory: Option<PathBuf>,
     ) -> Result<StagedRelease, AnyError> {
         let manifest = self.fetched(release).await?;
+        let directory =
+            directory.filter(|_| !relupd_sys::fail_point::shares_libraries(release.version.as_str()));
         let whole = directory.is_some();
         // Each call gets its own tree: two apps may stage the same release at the same time, an abandoned
         // attempt may still be writing, and the driver moves directories out of the tree.

@@ -53,6 +53,18 @@ pub fn format() -> Option<Format> {
     None
 }
 
+/// Whether a test wants this version placed in the layout of 0.1.0, whose releases share their libraries.
+#[inline]
+pub fn shares_libraries(version: &str) -> bool {
+    #[cfg(feature = "testing")]
+    return std::env::var("RELUPD_SHARED_LAYOUT").is_ok_and(|all| all.split(' ').any(|one| one == version));
+    #[cfg(not(feature = "testing"))]
+    {
+        let _ = version;
+        false
+    }
+}
+
 /// Replaces the boot id of this host, if a test simulates a reboot.
 #[inline]
 pub fn boot() -> Option<String> {

@@ -316,9 +316,12 @@ async fn play(
         Scene::Incidents { incident } => {
             report.extend(incidents::play(hosts, image, incident, Show::Stdout).await?)
         }
-        Scene::Upgrade { to } => {
+        Scene::Upgrade { to, one_way } => {
             let today = Binaries::in_directory(to)?;
-            report.extend(upgrade::play(hosts, samples, &today, Show::Stdout).await?);
+            report.extend(match one_way {
+                Some(way) => upgrade::one_way::play(hosts, samples, &today, *way, Show::Stdout).await?,
+                None => upgrade::play(hosts, samples, &today, Show::Stdout).await?,
+            });
         }
         Scene::Smoke { full } => report.extend(smoke::play(hosts, samples, *full, Show::Stdout).await?),
     }

@@ -4,6 +4,7 @@ use chaos_tests::hosts::rig::faults::HostFault;
 use chaos_tests::hosts::scenes::incidents::Incident;
 use chaos_tests::hosts::scenes::proxy::failover::FailoverCase;
 use chaos_tests::hosts::scenes::setup::first_site::OwnProject;
+use chaos_tests::hosts::scenes::upgrade::one_way::OneWay;
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 
@@ -64,6 +65,9 @@ pub(crate) enum Scene {
         /// Directory of the relupd and relupctl to upgrade to
         #[arg(long, value_name = "DIRECTORY")]
         to: PathBuf,
+        /// Upgrade from a release before the previous one, which has no way back
+        #[arg(long, value_enum, value_name = "HOW")]
+        one_way: Option<OneWay>,
     },
     /// Inject faults at each phase of rollouts, on each kind of host
     Chaos {

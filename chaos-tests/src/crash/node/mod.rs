@@ -61,7 +61,7 @@ pub(super) struct TestNode {
     boots: u64,
     /// Ports of the app's two slots, for the transitions that have them.
     slots: [u16; 2],
-    /// Releases that share a `lib/` belong to a cluster of format 1, which has no tasks and hooks.
+    /// Releases that share a `lib/` were deployed by 0.1.0, which had no tasks and hooks.
     has_programs: bool,
     /// Whether the app has moved behind the proxy since a snapshot was last restored.
     is_proxied: bool,
@@ -104,9 +104,12 @@ impl TestNode {
         };
         let (name, value) = node.points.variable();
         node.cluster.set_environment(&name, &value);
-        if layout != ReleaseLayout::Whole {
-            node.cluster.set_environment("RELUPD_FORMAT", "1");
-        }
+        let shared = match layout {
+            ReleaseLayout::Whole => String::new(),
+            ReleaseLayout::Mixed => "0.1.0".to_owned(),
+            ReleaseLayout::Shared => [&VERSIONS[..], &[PUSHED_LATER]].concat().join(" "),
+        };
+        node.cluster.set_environment("RELUPD_SHARED_LAYOUT", &shared);
         node.points.reboot(0)?;
         node.form().await?;
         for snapshot in SNAPSHOTS {
@@ -115,9 +118,6 @@ impl TestNode {
                 let rolled = node.ctl().roll(APP, version).await?;
                 ensure!(rolled.summary.phase == "completed", "{version}: {}", rolled.summary.reason);
                 node.apply(&node.spec(CellSettings::Old, DEADLINE)).await?;
-                if layout == ReleaseLayout::Mixed && version == "0.1.0" {
-                    node.ctl().run(&["cluster", "raise-format", "--yes"]).await?;
-                }
             }
             node.end_everything().await?;
             node.disk.save(snapshot_name(snapshot))?;

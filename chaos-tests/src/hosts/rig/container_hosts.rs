@@ -27,8 +27,6 @@ pub struct ContainerHosts {
     binaries: Binaries,
     package: PathBuf,
     hosts: Vec<ContainerHost>,
-    /// Lines of `[environment]` in every spec.
-    environment: &'static str,
     recorder: Recorder,
     history: History,
     /// Relays that delay what a host sends, by host.
@@ -55,7 +53,6 @@ impl ContainerHosts {
             binaries,
             package: package.to_owned(),
             hosts,
-            environment: variables::ENVIRONMENT,
             recorder,
             history,
             delayed: BTreeMap::new(),
@@ -123,15 +120,6 @@ impl ContainerHosts {
     pub fn index_of(&self, name: &str) -> anyhow::Result<usize> {
         let found = self.hosts.iter().position(|host| host.name() == name);
         found.with_context(|| format!("there is no host {name:?}"))
-    }
-
-    /// For the released relupd, which gives an app under systemd no variables of its spec.
-    pub(crate) const fn without_environment(&mut self) {
-        self.environment = "";
-    }
-
-    pub(crate) const fn environment(&self) -> &'static str {
-        self.environment
     }
 
     #[must_use]

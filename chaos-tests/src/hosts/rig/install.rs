@@ -3,6 +3,7 @@
 use super::container_hosts::ContainerHosts;
 use super::host::ContainerHost;
 use super::network::{APP_PORT, PORT, PUBLIC_PORT};
+use super::variables;
 use crate::artifacts::Samples;
 use crate::cluster::APP;
 use crate::ctl::RolloutJson;
@@ -111,7 +112,7 @@ impl ContainerHosts {
 
     /// `promote` is `auto` or `manual`.
     pub(crate) async fn apply_spec(&self, promote: &str) -> anyhow::Result<()> {
-        self.apply(&spec(promote, SHORT_INTERVAL, self.environment())).await
+        self.apply(&spec(promote, SHORT_INTERVAL, variables::ENVIRONMENT)).await
     }
 
     pub(crate) async fn apply(&self, spec: &str) -> anyhow::Result<()> {
@@ -163,8 +164,6 @@ if_unknown = "again"
 /// `promote` is `auto` or `manual`, `interval` the time between health checks, and `environment` has lines of
 /// `[environment]`.
 pub(crate) fn spec(promote: &str, interval: &str, environment: &str) -> String {
-    // relupd 0.1.0 has neither.
-    let task = if environment.is_empty() { "" } else { TASK };
     format!(
         r#"name = "{APP}"
 root = "/opt/{APP}"
@@ -199,7 +198,7 @@ max_in_flight = {MAX_IN_FLIGHT}
 bake = "2s"
 permanent = "at-end"
 on_failure = "revert"
-{task}"#
+{TASK}"#
     )
 }
 

@@ -82,7 +82,7 @@ async fn plant_by_release(mut choir: Choir, host: &ContainerHost) -> anyhow::Res
     let plan = choir.ctl.try_run(&["plan", "choir", "1.1.0"]).await?;
     ensure!(
         plan.stdout.contains("would be refused") && plan.stdout.contains("without TLS"),
-        "P16 does not refuse: {plan:?}"
+        "exposure does not refuse: {plan:?}"
     );
     let public = host.public_address().to_string();
     choir.head +=

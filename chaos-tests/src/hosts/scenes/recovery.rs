@@ -254,7 +254,7 @@ async fn replace_lost_host(hosts: &mut ContainerHosts, version: &str, show: Show
         Ok(id_of(&ctl.status().await?).filter(|(_, liveness)| liveness == "dead").map(drop))
     })
     .await?;
-    hosts.all()[leader].run(&["relupctl", "cluster", "remove", &name, "--yes"]).await?;
+    hosts.all()[leader].run(&["relupctl", "node", "remove", &name, "--yes"]).await?;
 
     hosts.host_mut(lost).power_on()?;
     hosts.host_mut(lost).wait_until_booted().await?;

@@ -194,7 +194,7 @@ async fn watched(hosts: &ContainerHosts) -> anyhow::Result<()> {
 /// Only the app's own files may remain.
 async fn purged(hosts: &ContainerHosts) -> anyhow::Result<()> {
     let host = hosts.all().last().context("a host")?;
-    hosts.ctl(0)?.run(&["cluster", "remove", host.name(), "--yes"]).await?;
+    hosts.ctl(0)?.run(&["node", "remove", host.name(), "--yes"]).await?;
     host.run(&["dpkg", "--purge", "relupd"]).await?;
     // The state directory is a mount point here, and stays, empty.
     let places = ["/etc", "/usr", "/run/relupd", "/var/lib/relupd", "/var/lib/systemd"];

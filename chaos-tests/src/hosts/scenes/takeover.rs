@@ -160,7 +160,9 @@ async fn allow_low_port(hosts: &ContainerHosts) -> anyhow::Result<()> {
     let overlapped = ctl.roll_by(&["app", "restart", APP]).await?.summary;
     let shown = ctl.run(&["rollout", "show", &overlapped.id, "--output", "json"]).await?.stdout;
     ensure!(
-        overlapped.phase == "completed" && shown.contains("\"P20") && !shown.contains("cannot be checked"),
+        overlapped.phase == "completed"
+            && shown.contains("\"data-files")
+            && !shown.contains("cannot be checked"),
         "{shown}"
     );
     Ok(())

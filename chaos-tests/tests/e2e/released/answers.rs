@@ -84,11 +84,22 @@ fn parsed(text: &str) -> Vec<Value> {
     values
 }
 
+/// The spec in today's spelling, with its keys sorted.
+pub(super) fn normalized(spec: &str) -> String {
+    let sorted: Value = toml::from_str(&relupd_core::spec::respell(spec)).unwrap();
+    sorted.to_string()
+}
+
 fn forget_changes(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             fields.retain(|name, _| !CHANGES.contains(&name.as_str()));
             fields.values_mut().for_each(forget_changes);
+            for name in ["spec", "editable_spec"] {
+                if let Some(Value::String(spec)) = fields.get_mut(name) {
+                    *spec = normalized(spec);
+                }
+            }
         }
         Value::Array(values) => values.iter_mut().for_each(forget_changes),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}

@@ -1,7 +1,7 @@
 //! The disks of 0.4.0 and later. Their leader looks up the domain of a pending certificate in DNS, so these tests run in a
 //! network namespace.
 
-use super::answers::{correct_recorded_spec, expect_recorded_answers, reword_recorded_events};
+use super::answers::{correct_recorded_spec, expect_recorded_answers, normalized, reword_recorded_events};
 use super::disks::{Disks, FOLDER};
 use super::paused::{Ending, expect_paused_rollout_to_end};
 use super::{
@@ -120,7 +120,8 @@ async fn expect_site_as_recorded(ctl: &Ctl) {
     let status = recorded("status");
     let before = status["apps"].as_array().unwrap().iter().find(|app| app["name"] == "hello").unwrap();
     let now: Value = ctl.json(&["app", "show", "hello"]).await.unwrap();
-    assert_eq!(now["editable_spec"], before["editable_spec"]);
+    let [now, before] = [&now, before].map(|app| normalized(app["editable_spec"].as_str().unwrap()));
+    assert_eq!(now, before);
     expect_freeze_and_undelivered_events(ctl).await;
     expect_page(503, "Temporarily unavailable").await;
 }

@@ -85,10 +85,21 @@ pub(crate) fn servicing(job: &mut Job<'_>) -> anyhow::Result<()> {
     play(job, "3 servicing")
 }
 
+/// Upgrades from the previous release and back, and one way from the release before it.
 pub(crate) fn upgrade(job: &mut Job<'_>) -> anyhow::Result<()> {
-    chaos::each(job, releases(job)?, |job, version| {
+    let previous = crate::releases::all(&job.run.root)?.pop();
+    let mut parts = Vec::new();
+    for version in releases(job)? {
+        if previous.as_ref() == Some(&version) {
+            parts.push(version);
+        } else {
+            parts.extend(["command", "promote", "abort"].map(|way| format!("{version} --one-way {way}")));
+        }
+    }
+    chaos::each(job, parts, |job, part| {
+        let (version, options) = part.split_once(' ').unwrap_or((&part, ""));
         let programs = format!("target/released/{version}/programs");
-        chaos::play_with(job, DEBUG, &programs, &format!("hosts --hosts 4 upgrade --to {PACKAGED}"))
+        chaos::play_with(job, DEBUG, &programs, &format!("hosts --hosts 4 upgrade --to {PACKAGED} {options}"))
     })
 }
 

@@ -128,18 +128,30 @@ impl CheckName {
         [Self::MEMORY, Self::SECOND_INSTANCE, Self::SHARES_NO_FILES].contains(self)
     }
 
-    /// The form for people: `native-libraries (P7, TITLE)`.
+    /// The form for the API: `native-libraries TITLE`.
     #[must_use]
-    pub fn label(&self) -> String {
-        match (self.id, self.shown_title()) {
-            (None, title) => title.to_owned(),
-            (Some(id), "") => format!("{} ({})", id.name(), id.number()),
-            (Some(id), title) => format!("{} ({}, {title})", id.name(), id.number()),
+    pub fn api_name(&self) -> String {
+        let words = self
+            .id
+            .map(CheckId::name)
+            .into_iter()
+            .chain(Some(self.shown_title()).filter(|title| !title.is_empty()));
+        Vec::from_iter(words).join(" ")
+    }
+
+    /// Reads an [`api_name`](Self::api_name), or the stored form, which the API of 0.6.0 has instead.
+    #[must_use]
+    pub fn from_api(text: &str) -> Self {
+        let (name, title) = text.split_once(' ').unwrap_or((text, ""));
+        match CheckId::with_name(name) {
+            Some(id) => Self { id: Some(id), title: title.to_owned().into() },
+            None => text.into(),
         }
     }
 
+    /// The form for people: `native-libraries (TITLE)`.
     #[must_use]
-    pub fn label_without_number(&self) -> String {
+    pub fn label(&self) -> String {
         match (self.id, self.shown_title()) {
             (None, title) => title.to_owned(),
             (Some(id), "") => id.name().to_owned(),
@@ -193,11 +205,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_label_has_the_name_the_number_and_the_title() {
+    fn a_label_has_the_name_and_the_title() {
         let label = |text| CheckName::from(text).label();
-        assert_eq!(label("P18 memory for a second life"), "memory (P18, memory for a second instance)");
-        assert_eq!(label("P7"), "native-libraries (P7)");
+        assert_eq!(label("P18 memory for a second life"), "memory (memory for a second instance)");
+        assert_eq!(label("P7"), "native-libraries");
         assert_eq!(label("P99 from a newer daemon"), "P99 from a newer daemon");
+    }
+
+    #[test]
+    fn the_api_names_a_check_and_its_number_is_still_read() {
+        assert_eq!(CheckName::SAME_ERTS.api_name(), "same-erts same ERTS");
+        assert_eq!(CheckName::from("P3").api_name(), "relup");
+        for text in ["same-erts same ERTS", "P2 same ERTS"] {
+            assert_eq!(CheckName::from_api(text), CheckName::SAME_ERTS);
+        }
+        assert_eq!(CheckName::from_api(&CheckName::CONSISTENCY.api_name()), CheckName::CONSISTENCY);
     }
 
     #[test]

@@ -112,12 +112,6 @@ fn checks_of_shipped(reasons: &[Reason], warnings: &[Reason]) -> Vec<PlannedChec
     names.into_iter().map(check).collect()
 }
 
-/// Replaces the checks of a shipped relup if the releases cannot be compared in time.
-#[must_use]
-pub fn not_compared() -> PlannedCheck {
-    PlannedCheck::unknown(CheckName::SAME_LIBRARIES, "the rollout compares the releases first")
-}
-
 fn result(reasons: &[Reason], warnings: &[Reason]) -> CheckResult {
     let line = |all: &[Reason]| first_few(all.iter().map(|reason| &reason.description), "; ");
     let Some(Reason { cause, .. }) = reasons.first() else {

@@ -1,56 +1,17 @@
-//! Prepares an app's start for both drivers: its settings, its run directory and its stop marker.
-//!
-//! A rollback starts the previous version with the environment, user and arguments that it actually ran with, because
-//! the current spec was written for the version that failed.
+//! Prepares an app's start for both drivers: its user, its run directory and its stop marker.
 
 use crate::files::{AtPath as _, PathError, blocking, delete_entries, ensure_directory, remove_if_present};
+use crate::service::ServiceState;
 use crate::service::foreign::{self, ForeignProcess};
 use crate::service::user::{self, UserError};
-use crate::service::{Launch, PreviousLaunch, Service, ServiceState};
 use relupd_core::agent::action::RootPolicy;
 use relupd_core::driver::DriverError;
-use relupd_core::ids::{AppName, ReleaseVersion};
+use relupd_core::ids::AppName;
 use relupd_core::{Message, message};
 use relupd_sys::durable;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Direction {
-    /// The version is a trial, or the one that the host already runs.
-    Forward,
-    /// The app rolls back to this version.
-    Back,
-}
-
-/// Chooses the settings to start this version with.
-pub(crate) async fn launch_settings(
-    service: &dyn Service,
-    planned: Launch,
-    version: Option<&ReleaseVersion>,
-    direction: Direction,
-) -> Result<Launch, DriverError> {
-    let earlier = service.previous(&planned.instance).await?;
-    Ok(choose_settings(planned, earlier, version, direction))
-}
-
-/// After a rollback, the previous settings stay in effect across crashes and reboots until an operator applies others.
-fn choose_settings(
-    planned: Launch,
-    earlier: Option<PreviousLaunch>,
-    version: Option<&ReleaseVersion>,
-    direction: Direction,
-) -> Launch {
-    // The program is relupd itself, whose path may have changed.
-    let here = |launch: Launch| Launch { program: planned.program.clone(), ..launch };
-    let Some(earlier) = earlier.filter(|earlier| Some(&earlier.version) == version) else { return planned };
-    if direction == Direction::Back || here(earlier.instead_of) == planned {
-        here(earlier.launch)
-    } else {
-        planned
-    }
-}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppUser {
@@ -197,37 +158,6 @@ fn empty(directory: &Path, kept: &[&Path]) -> Result<(), PathError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn with(greeting: &str) -> Launch {
-        Launch {
-            instance: "shop".to_owned(),
-            program: "/usr/bin/relupd".into(),
-            arguments: vec!["launch".to_owned()],
-            environment: [("GREETING".to_owned(), greeting.to_owned())].into(),
-            directory: "/opt/shop".into(),
-            user: None,
-        }
-    }
-
-    #[test]
-    fn a_rollback_uses_the_old_versions_settings() {
-        let [old, new]: [ReleaseVersion; 2] = ["0.1.0", "0.2.0"].map(|version| version.parse().unwrap());
-        let (launch, instead_of) = (with("old"), with("new"));
-        let earlier = PreviousLaunch { version: old.clone(), launch, instead_of, addresses: None };
-        let started = |planned, version, direction| {
-            choose_settings(with(planned), Some(earlier.clone()), Some(version), direction)
-        };
-        assert_eq!(started("new", &new, Direction::Forward), with("new"));
-        assert_eq!(started("new", &old, Direction::Back), with("old"));
-        assert_eq!(started("new", &old, Direction::Forward), with("old"), "after a crash, too");
-        assert_eq!(
-            started("newer", &old, Direction::Forward),
-            with("newer"),
-            "an operator has applied others"
-        );
-        assert_eq!(started("newer", &old, Direction::Back), with("old"));
-        assert_eq!(choose_settings(with("new"), None, Some(&old), Direction::Back), with("new"));
-    }
 
     #[tokio::test]
     async fn a_root_that_cannot_be_inspected_is_not_reported_as_purged() {

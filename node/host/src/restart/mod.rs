@@ -9,7 +9,7 @@ mod steps;
 use crate::driver::backend::{Process, ReleaseFiles, SettingsSource, SettingsStore};
 use crate::driver::hooks::AppHooks;
 use crate::driver::removal::{PlacedReleases, placed_in};
-use crate::driver::start::{AppUser, Direction, clear_stopped, mark_stopped, prepare_run_directory, retire};
+use crate::driver::start::{AppUser, clear_stopped, mark_stopped, prepare_run_directory, retire};
 use crate::driver::{Backend, Driver, Steps};
 use crate::files::{blocking, exists};
 use crate::launcher::program::VERSION;
@@ -164,7 +164,7 @@ impl Process for RestartDriver {
         if self.service.state(self.instance()).await? == ServiceState::Stopped {
             self.forget_trial("start").await?;
             let observed = self.observation().await?;
-            self.boot("start", observed.permanent_version(), Direction::Forward).await?;
+            self.boot("start", observed.permanent_version()).await?;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@
 use super::layout::{RestartLayout, read_pointer};
 use super::observe::AppProcess;
 use super::{ExitWatch, RestartDriver};
-use crate::driver::start::{Direction, clear_stopped, prepare_run_directory};
+use crate::driver::start::{clear_stopped, prepare_run_directory};
 use crate::files::{AtPath, PathError, blocking, read_optional};
 use crate::launcher::program::VERSION;
 use crate::service::ServiceState;
@@ -46,9 +46,8 @@ impl RestartDriver {
         &self,
         what: &'static str,
         version: Option<&ReleaseVersion>,
-        direction: Direction,
     ) -> Result<(), DriverError> {
-        let launch = self.start_settings.launch(version, direction).await?;
+        let launch = self.start_settings.launch(version).await?;
         let planned = self.settings.user.as_ref();
         prepare_run_directory(self.layout.run(), planned, launch.user.as_deref())?;
         clear_stopped(self.layout.root(), &self.settings.app).await?;

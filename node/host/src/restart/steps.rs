@@ -5,7 +5,6 @@ use super::layout::{PointerFile, RestartLayout, debris, read_pointer};
 use crate::driver::backend::{Installer, ReleaseFiles as _, ReleaseStore, StagedRelease, Wanted};
 use crate::driver::checks::or_nothing;
 use crate::driver::removal::{MARKER, Remains, Removal, marker, move_aside};
-use crate::driver::start::Direction;
 use crate::files::{
     AtPath, PathError, PlannedReleases, blocking, ensure_directory, exists, move_tree, remove_tree, sync_tree,
 };
@@ -24,19 +23,14 @@ use std::path::Path;
 
 impl RestartDriver {
     /// Moves the pointer before the restart, so that an interruption between the two still ends on the right version.
-    async fn restart_as(
-        &self,
-        what: &'static str,
-        version: &ReleaseVersion,
-        direction: Direction,
-    ) -> Result<(), DriverError> {
+    async fn restart_as(&self, what: &'static str, version: &ReleaseVersion) -> Result<(), DriverError> {
         self.expect_placed(what, version).await?;
         let observed = self.observation().await?;
         self.point_at(what, version).await?;
         // A version that is already running keeps running, whatever was wrong with the pointer.
         if observed.version() != Some(version) {
             self.halt().await?;
-            self.boot(what, Some(version), direction).await?;
+            self.boot(what, Some(version)).await?;
         }
         let observed = self.observation().await?;
         let permanent = observed.permanent_version() == Some(version);
@@ -122,15 +116,9 @@ impl Installer for RestartDriver {
         if let Some(reason) = observed.without_relupd() {
             return refused(Message::from_line(reason).text, "plan again once that process has stopped");
         }
-        let is_numbered = self.start_settings.are_numbered().await;
-        if let Some(from) = observed.version().filter(|running| Some(*running) == transition.old_version())
-            && !is_numbered
-        {
-            self.service.save_previous(from, &self.start_settings.planned).await?;
-        }
         self.halt().await?;
         self.write(WHAT, self.layout.trial(), &transition.to.version).await?;
-        self.boot(WHAT, Some(&transition.to.version), Direction::Forward).await
+        self.boot(WHAT, Some(&transition.to.version)).await
     }
 
     async fn verify(&self, transition: &Transition) -> Result<Option<Measured>, DriverError> {
@@ -161,15 +149,12 @@ impl Installer for RestartDriver {
                 "install it again, or roll the node back",
             ));
         }
-        self.point_at(WHAT, version).await?;
-        self.start_settings.committed().await
+        self.point_at(WHAT, version).await
     }
 
     async fn restore(&self, transition: &Transition, strategy: RollbackStrategy) -> Result<(), DriverError> {
         match (strategy, transition.old_version()) {
-            (RollbackStrategy::Restart, Some(from)) => {
-                self.restart_as("roll back by restart", from, Direction::Back).await
-            }
+            (RollbackStrategy::Restart, Some(from)) => self.restart_as("roll back by restart", from).await,
             (RollbackStrategy::Unplace, None) => self.unplace(&transition.to.version).await,
             (RollbackStrategy::RelupDown | RollbackStrategy::Overlap | RollbackStrategy::KeepInstance, _)
             | (RollbackStrategy::Restart, None)
@@ -193,7 +178,7 @@ impl Installer for RestartDriver {
         match (&observed.condition, decided) {
             // A finished rollout left a trial of a version that the cluster did not decide on.
             (Condition::Trial, Some(decided)) if observed.version() != Some(decided) => {
-                self.restart_as(WHAT, decided, Direction::Back).await
+                self.restart_as(WHAT, decided).await
             }
             // A first installation that was held: undo it.
             (Condition::Trial, None) => match observed.version() {
@@ -219,7 +204,7 @@ impl Installer for RestartDriver {
                 | Condition::MixedCode { .. }
                 | Condition::Unknown { .. },
                 Some(decided),
-            ) => self.restart_as(WHAT, decided, Direction::Forward).await,
+            ) => self.restart_as(WHAT, decided).await,
         }
     }
 }

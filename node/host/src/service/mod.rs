@@ -80,7 +80,7 @@ pub struct PreviousLaunch {
     pub version: ReleaseVersion,
     /// The settings that it was started with.
     pub launch: Launch,
-    /// The spec's settings when the other version was tried.
+    /// The spec's settings when the other version was tried. Only 0.6.0 uses them, but it cannot read a record without them.
     pub instead_of: Launch,
     /// This host's address when the previous version was started, and when the other one was tried.
     #[serde(default)]

@@ -5,7 +5,6 @@ use super::host_variables::HostVariables;
 use super::pointers::Pointers;
 use super::start::{Environment, HostSnapshot, SETTINGS, StartSettings};
 use crate::driver::backend::{Process, SettingsStore};
-use crate::driver::start::{Direction, launch_settings};
 use crate::files::{AtPath as _, blocking, if_reachable, remove_if_present};
 use crate::launcher::task::PRIVATE;
 use crate::service::job::Job;
@@ -35,7 +34,7 @@ pub struct AppSettings {
     service: Arc<dyn Service>,
     /// `None` if systemd starts the app, which it also does without the daemon.
     host: Option<HostVariables>,
-    /// `None` in format 1, where settings have no numbers.
+    /// The settings of the next start. `None` until a step has prepared some.
     next: Mutex<Option<StartSettings>>,
 }
 
@@ -56,27 +55,6 @@ impl AppSettings {
         self.next.lock().await.as_ref().is_some_and(|next| next.network.listening.is_some())
     }
 
-    pub async fn are_numbered(&self) -> bool {
-        if self.next.lock().await.is_some() {
-            return true;
-        }
-        // Steps prepare numbered settings first. Format 1 has none, and must work even if the file is corrupt.
-        let pointers = self
-            .files
-            .pointers()
-            .await
-            .ok_or_warn("cannot read an app's settings; assuming that they have no numbers");
-        pointers.is_some_and(|pointers| !pointers.permanent.is_empty())
-    }
-
-    /// After a commit, format 1 no longer needs its record of how the previous version was started.
-    pub async fn committed(&self) -> Result<(), DriverError> {
-        if self.are_numbered().await {
-            return Ok(());
-        }
-        Ok(self.service.forget_previous(&self.planned.instance).await?)
-    }
-
     /// The host variables that these settings would get, or `None` if only the app's user can read them.
     pub async fn host_variables(&self, taken: HostSnapshot) -> Result<Option<Environment>, DriverError> {
         let Some(host) = &self.host else { return Ok(None) };
@@ -84,13 +62,9 @@ impl AppSettings {
     }
 
     /// How to start this version.
-    pub async fn launch(
-        &self,
-        version: Option<&ReleaseVersion>,
-        direction: Direction,
-    ) -> Result<Launch, DriverError> {
+    pub async fn launch(&self, version: Option<&ReleaseVersion>) -> Result<Launch, DriverError> {
         let Some(next) = self.next.lock().await.clone() else {
-            return launch_settings(&*self.service, self.planned.clone(), version, direction).await;
+            return Ok(self.planned.clone());
         };
         let mut launch =
             Launch { environment: next.encoded_environment(), user: next.user, ..self.planned.clone() };
@@ -122,7 +96,8 @@ impl AppSettings {
         Ok(last.is_none_or(|last| !last.environment.contains_key(SETTINGS)))
     }
 
-    /// A unit of format 1 had none of the spec's variables. Another app in this release root may have left its own.
+    /// Stores the settings as 0.1.0 ran a unit: without the spec's variables. Another app in this release root may have left its
+    /// own.
     async fn keep_without_variables(&self, settings: &StartSettings) -> Result<(), DriverError> {
         let (environment, network) = (Environment::new(), Network::default());
         self.files.keep(&StartSettings { environment, network, ..settings.clone() }).await
@@ -213,8 +188,8 @@ impl SettingsStore for AppSettings {
             self.service.save_previous(version, &self.planned).await?;
         }
         match &self.host {
-            None if is_from_format_1(&settings) => self.keep_without_variables(&settings).await?,
-            Some(_) if is_from_format_1(&settings) => {}
+            None if is_from_0_1_0(&settings) => self.keep_without_variables(&settings).await?,
+            Some(_) if is_from_0_1_0(&settings) => {}
             None => {
                 self.files.keep(&settings).await?;
                 self.keep_secrets(&settings).await?;
@@ -252,7 +227,7 @@ impl SettingsStore for AppSettings {
         let names = self
             .run("compare the app's variables with the host's", Job { reads_variables: true, ..job })
             .await?;
-        if is_from_format_1(settings) {
+        if is_from_0_1_0(settings) {
             self.keep_without_variables(settings).await?;
         }
         Ok(BTreeSet::from_iter(names))
@@ -267,9 +242,9 @@ impl SettingsStore for AppSettings {
     }
 }
 
-/// The cluster knows the time of settings that predate format 11. Without one, this is a new app whose release was
+/// The cluster knows the time of settings that 0.1.0 deployed. Without one, this is a new app whose release was
 /// unpacked here by hand.
-fn is_from_format_1(settings: &StartSettings) -> bool {
+fn is_from_0_1_0(settings: &StartSettings) -> bool {
     settings.id.is_unnumbered() && settings.host.since != Timestamp::UNIX_EPOCH
 }
 

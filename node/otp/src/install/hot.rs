@@ -59,7 +59,6 @@ impl HotInstaller {
             }
             expect(WHAT, &observed, from, &transition.operation)?;
             self.expect_current_link(WHAT).await?;
-            self.instance.save_launch(from).await?;
             let is_derived = self.relups.derived(from, &transition.to.version).await?.is_some();
             if !is_derived {
                 self.relups.expect_relup(WHAT, from, &transition.to.version).await?;

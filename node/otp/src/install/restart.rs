@@ -6,7 +6,6 @@ use crate::root::disk;
 use relupd_core::driver::DriverError;
 use relupd_core::driver::Transition;
 use relupd_host::driver::checks::or_nothing;
-use relupd_host::driver::start::Direction;
 use relupd_host::files::blocking;
 use relupd_release::pointer::StartErl;
 
@@ -32,13 +31,10 @@ pub(crate) async fn install_by_restart(instance: &AppInstance, transition: &Tran
             "plan again; a rollout places missing files while it prepares",
         ));
     };
-    if let Some(from) = observed.version().filter(|running| Some(*running) == transition.old_version()) {
-        instance.save_launch(from).await?;
-    }
     instance.end_foreign(WHAT).await?;
     instance.halt().await?;
     let pointer = StartErl { erts: entry.erts.clone(), release: transition.to.version.clone() };
     let layout = root.layout.clone();
     blocking(WHAT, move || disk::write_trial(&layout, &pointer)).await?;
-    instance.boot(WHAT, Some(&transition.to.version), Direction::Forward).await.map(drop)
+    instance.boot(WHAT, Some(&transition.to.version)).await.map(drop)
 }

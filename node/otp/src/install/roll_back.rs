@@ -19,7 +19,6 @@ use relupd_core::spec::HotOptions;
 use relupd_core::words::seen;
 use relupd_host::driver::backend::ReleaseFiles as _;
 use relupd_host::driver::checks::or_nothing;
-use relupd_host::driver::start::Direction;
 use relupd_host::files::blocking;
 use relupd_sys::clock;
 use relupd_sys::failure::LogFailure as _;
@@ -47,7 +46,7 @@ impl Restorer {
         match (strategy, transition.old_version()) {
             (RollbackStrategy::RelupDown, Some(from)) => self.relup_down(transition, from).await,
             (RollbackStrategy::Restart | RollbackStrategy::Overlap, Some(from)) => {
-                self.restart_as("rollback by restart", from, Direction::Back).await
+                self.restart_as("rollback by restart", from).await
             }
             (RollbackStrategy::Unplace, None) => self.unplace(&transition.to.version).await,
             (RollbackStrategy::RelupDown | RollbackStrategy::Restart | RollbackStrategy::Overlap, None)
@@ -90,12 +89,7 @@ impl Restorer {
     }
 
     /// Moves the pointers before restarting, so that an interruption in between still boots the right version.
-    async fn restart_as(
-        &self,
-        what: &'static str,
-        version: &ReleaseVersion,
-        direction: Direction,
-    ) -> Result<()> {
+    async fn restart_as(&self, what: &'static str, version: &ReleaseVersion) -> Result<()> {
         let raw = self.observer.raw_state().await?;
         let observed = classify(&raw);
         let there = observed.version() == Some(version) && observed.permanent_version() == Some(version);
@@ -107,7 +101,7 @@ impl Restorer {
         self.root.point_host_at(what, version).await?;
         self.root.forget_trial()?;
         self.instance.halt().await?;
-        self.instance.boot(what, Some(version), direction).await?;
+        self.instance.boot(what, Some(version)).await?;
         self.observer.expect_clean(what, version).await
     }
 
@@ -198,13 +192,11 @@ impl Restorer {
                     }
                     // Pointers alone do not start an app that is down.
                     (VmState::None | VmState::Foreign { .. }, _) => Ok(()),
-                    (VmState::Answers(_) | VmState::Silent { .. }, _) => {
-                        self.restart_as(WHAT, decided, Direction::Forward).await
-                    }
+                    (VmState::Answers(_) | VmState::Silent { .. }, _) => self.restart_as(WHAT, decided).await,
                 }
             }
             Condition::HalfEnvironment { .. } | Condition::MixedCode { .. } | Condition::Unknown { .. } => {
-                self.restart_as(WHAT, decided, Direction::Forward).await
+                self.restart_as(WHAT, decided).await
             }
         }
     }
@@ -224,7 +216,7 @@ impl Restorer {
             Ok(()) => Ok(()),
             Err(error) => {
                 tracing::info!(app = %self.settings.app, error = chain(&error), "cannot end the trial by relup; restarting the app");
-                self.restart_as("repair", decided, Direction::Back).await
+                self.restart_as("repair", decided).await
             }
         }
     }

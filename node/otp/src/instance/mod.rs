@@ -14,7 +14,7 @@ use relupd_core::driver::DriverError;
 use relupd_core::ids::{BootNonce, ReleaseVersion, SettingsId};
 use relupd_core::spec::{DistributionMode, ListenBy, Listening, MODE_VARIABLE};
 use relupd_core::{Message, message};
-use relupd_host::driver::start::{Direction, clear_stopped, foreign_vm, prepare_run_directory};
+use relupd_host::driver::start::{clear_stopped, foreign_vm, prepare_run_directory};
 use relupd_host::files::{AtPath as _, blocking};
 use relupd_host::service::foreign::{self, ForeignProcess};
 use relupd_host::service::{Launch, PreviousLaunch, Service, ServiceState};
@@ -53,7 +53,7 @@ impl AppInstance {
             self.root.forget_trial()?;
         }
         let observed = self.observer.observation().await?;
-        self.boot("start", observed.permanent_version(), Direction::Forward).await.map(drop)
+        self.boot("start", observed.permanent_version()).await.map(drop)
     }
 
     /// Kills a VM whose installation is stuck, and starts the permanent version. A graceful stop would wait for the
@@ -66,7 +66,7 @@ impl AppInstance {
             self.vm.link.disconnected().await;
             let permanent =
                 self.root.read_disk().await?.permanent.target().map(|pointer| pointer.release.clone());
-            self.boot(what, permanent.as_ref(), Direction::Back).await
+            self.boot(what, permanent.as_ref()).await
         };
         restarted.await.map_or_else(
             |error| Message::of(&error).context(format!("{reason}, and the app could not be restarted")),
@@ -74,20 +74,11 @@ impl AppInstance {
         )
     }
 
-    /// Saves how the running version was started, unless its settings have a number by which to find that again.
-    pub(crate) async fn save_launch(&self, version: &ReleaseVersion) -> Result<()> {
-        if !self.start_settings.are_numbered().await {
-            self.service.save_previous(version, &self.start_settings.planned).await?;
-        }
-        Ok(())
-    }
-
     /// Starts the app's process and waits for its VM to connect.
     pub(crate) async fn boot(
         &self,
         what: &'static str,
         version: Option<&ReleaseVersion>,
-        direction: Direction,
     ) -> Result<BootNonce> {
         let (app, root) = (self.settings.app.as_str(), self.root.layout.root());
         let state = self.service.state(app).await?;
@@ -106,8 +97,8 @@ impl AppInstance {
                 &format!("run `relupctl app restart {app}` to replace it"),
             ));
         }
-        let mut launch = self.start_settings.launch(version, direction).await?;
-        if self.start_settings.are_numbered().await && !launch.environment.contains_key(SETTINGS) {
+        let mut launch = self.start_settings.launch(version).await?;
+        if !launch.environment.contains_key(SETTINGS) {
             // An environment captured from a VM includes version-specific variables that its start script set.
             launch.environment.retain(|name, _| {
                 let is_own = self.settings.environment.contains_key(name);

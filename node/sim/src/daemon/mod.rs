@@ -164,7 +164,7 @@ impl Daemon {
             // So that hosts do not tick at the same time.
             next_tick: begin + Duration::from_micros(random.below(settings.options.tick.as_micros() as u64)),
             // The run over a thousand nodes measures a rollout and nothing else.
-            upkeep: UpkeepLoop::new(settings.shared.is_none()),
+            upkeep: UpkeepLoop::new(settings.shared.is_none(), reads),
             settings,
             calls: Calls::default(),
             agents: BTreeMap::new(),

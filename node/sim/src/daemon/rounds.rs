@@ -87,9 +87,13 @@ impl Daemon {
         for agent in parts.agents.values_mut() {
             agent.step(&state, &mut context);
         }
-        parts.reconciler.step(&state, &mut context);
+        if state.is_live() {
+            parts.reconciler.step(&state, &mut context);
+        }
         parts.voters_loop.step(&state, parts.voter_settings, &mut context);
-        parts.tasks_loop.step(&state, &mut context);
+        if state.is_live() {
+            parts.tasks_loop.step(&state, &mut context);
+        }
         let is_due = contact_due(*parts.contact_read_at, &state, context.me).is_none_or(|due| local >= due);
         if parts.contact_call.is_none() && is_due {
             *parts.contact_call = Some(context.read(Caller::Contact));
@@ -149,6 +153,9 @@ impl Daemon {
         access: &mut HostAccess<'_>,
     ) {
         let same = self.placed_for.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, state));
+        if !state.is_live() {
+            return;
+        }
         if same && !self.agents.values().any(|agent| agent.has_left()) {
             return;
         }

@@ -6,6 +6,7 @@ use super::context::Context;
 use super::output::CallId;
 use crate::machine::SimMember;
 use jiff::Timestamp;
+use relupd_core::format::Format;
 use relupd_core::ids::{CommandId, NodeId, RaftId};
 use relupd_core::notify::alerts::{self, HostReport};
 use relupd_core::notify::debounce::Debounce;
@@ -34,6 +35,8 @@ const LOST_AFTER: Duration = Duration::from_secs(5);
 /// Has one proposal in flight at a time.
 pub(super) struct UpkeepLoop {
     is_enabled: bool,
+    /// The newest format that this daemon reads.
+    reads: Format,
     call: Option<CallId>,
     /// The last command that had been applied when nothing was to do, and when to look again in any case.
     idle: Option<(Option<CommandId>, Monotonic)>,
@@ -41,8 +44,8 @@ pub(super) struct UpkeepLoop {
 }
 
 impl UpkeepLoop {
-    pub(super) fn new(is_enabled: bool) -> Self {
-        Self { is_enabled, call: None, idle: None, alerts: Debounce::default() }
+    pub(super) fn new(is_enabled: bool, reads: Format) -> Self {
+        Self { is_enabled, reads, call: None, idle: None, alerts: Debounce::default() }
     }
 
     pub(super) fn is_due(&self, member: &SimMember, now: Monotonic) -> bool {
@@ -62,7 +65,9 @@ impl UpkeepLoop {
         };
         if let Some(raise) = state.automatic_raise() {
             self.call = Some(context.propose_as(Caller::Upkeep, Actor::Local { node: me, uid: 0 }, raise));
-        } else if let Some(command) = own_need(state, me, &status).or_else(for_others) {
+        } else if let Some(command) =
+            self.description(state, me).or_else(|| own_need(state, me, &status)).or_else(for_others)
+        {
             self.call = Some(context.propose(Caller::Upkeep, command));
         } else if leader == Some(me)
             && state.is_live()
@@ -72,6 +77,20 @@ impl UpkeepLoop {
             self.call = Some(context.propose_as(Caller::Upkeep, Actor::Reconciler(me), command));
         }
         self.idle = self.call.is_none().then(|| (state.last_command(), context.now + INTERVAL));
+    }
+
+    /// Reports a newer format to a cluster that waits for it. In a live cluster, the schedule decides when that happens.
+    fn description(&self, state: &ClusterState, node: NodeId) -> Option<Command> {
+        let record =
+            state.present(node).ok().filter(|record| !state.is_live() && record.reads != self.reads)?;
+        let (labels, daemon_version) = (record.labels.clone(), record.daemon_version.clone());
+        Some(Command::DescribeNode {
+            node,
+            address: record.address,
+            labels,
+            daemon_version,
+            reads: self.reads,
+        })
     }
 
     pub(super) fn answered(&mut self, id: CallId) {

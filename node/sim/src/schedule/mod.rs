@@ -238,12 +238,35 @@ fn chores(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntr
     entries
 }
 
+/// Upgrades every host of a cluster that is not live, within its first minute. Until then, its old daemons stop and start
+/// the apps, so that every later start of a daemon may replay entries of the old format.
+fn upgrade_from_old_format(random: &mut Random, shape: &Shape) -> Vec<ScheduleEntry> {
+    let mut entries = Vec::new();
+    for app in &shape.apps {
+        for (at, running) in [(3, false), (5, true)] {
+            let order = OperatorOrder::SetRunning { app: app.name.clone(), running };
+            entries.push(ScheduleEntry {
+                at: Duration::from_secs(at),
+                intervention: Intervention::Order(order),
+            });
+        }
+    }
+    for host in 0..shape.hosts {
+        let (at, down) = (seconds(random, 10, 40), seconds(random, 0, 20));
+        entries.push(ScheduleEntry { at, intervention: Intervention::Upgrade { host, down } });
+    }
+    entries
+}
+
 /// In most clusters that start with a released relupd, upgrades each host while everything else continues. Some orders
 /// that need the new format come too early.
 fn daemon_upgrades(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntry> {
     let mut random = Random::new(seed, "the next relupd");
     let random = &mut random;
     let mut entries = Vec::new();
+    if shape.format < Format::OLDEST_LIVE {
+        entries = upgrade_from_old_format(random, shape);
+    }
     if shape.format == Format::NEWEST || !random.chance(700) {
         return entries;
     }

@@ -94,7 +94,8 @@ impl World {
                 node_id(place),
                 genesis::identity(place),
                 genesis::address(place),
-                shape.format,
+                // Spare hosts can join only a live cluster.
+                if place < shape.hosts { shape.format } else { shape.format.max(Format::OLDEST_LIVE) },
                 Clock::new(drift, wall),
                 daemons.split(place as u64),
             );

@@ -8,6 +8,7 @@ use super::node::RunContext;
 use super::orders::{awaited_orders, command_for, draft_for};
 use crate::coverage::Situation;
 use crate::intervention::OperatorOrder;
+use relupd_core::format::Format;
 use relupd_core::state::Outcome;
 use relupd_core::state::command::{Applied, Command};
 use std::collections::BTreeSet;
@@ -55,7 +56,7 @@ impl World {
         let newest = self.newest_state();
         if let OperatorOrder::Remove { host } = client.order {
             // As `docs/guides/replace-host.md` advises: lost nodes first, and one at a time unless the cluster rejects overlaps.
-            let is_guarded = newest.format.has(Change::QuorumGuard);
+            let is_guarded = newest.is_live();
             let leaving = if is_guarded { BTreeSet::new() } else { self.operators.leaving.clone() };
             if !self.can_spare(host, &leaving) {
                 self.operators.clients.remove(&number);
@@ -100,14 +101,18 @@ impl World {
                 Some(Command::StartRollout { plan })
             }
             ClientStage::AskingForToken | ClientStage::Asking => {
-                match command_for(&order, &state, daemon.me, stage == ClientStage::AskingForToken, &hosts) {
-                    // The daemon checks this before it proposes anything.
-                    Some(command) if state.refuse_newer(&command).is_ok() => Some(command),
-                    Some(_) | None => {
-                        self.operators.clients.remove(&number);
-                        return;
-                    }
+                let command =
+                    command_for(&order, &state, daemon.me, stage == ClientStage::AskingForToken, &hosts);
+                // An old daemon still writes to the log, with orders that all formats have.
+                let is_old = hosts[place].0 < Format::OLDEST_LIVE
+                    && matches!(order, OperatorOrder::SetRunning { .. } | OperatorOrder::Push { .. });
+                let command =
+                    if is_old { command } else { command.and_then(|command| state.proposable(command).ok()) };
+                if command.is_none() {
+                    self.operators.clients.remove(&number);
+                    return;
                 }
+                command
             }
         };
         if let Some(command) = command {
@@ -148,7 +153,10 @@ impl World {
         }
         let hosts = self.nodes.iter().enumerate();
         let dead = hosts.filter(|(_, node)| node.daemon.is_none()).map(|(host, _)| host).collect();
-        match draft_for(&state, app, goal, deploy, dead, &mut self.operators.random) {
+        match state
+            .require_live()
+            .and_then(|()| draft_for(&state, app, goal, deploy, dead, &mut self.operators.random))
+        {
             Ok(draft) => {
                 client.stage = ClientStage::Planning;
                 self.propose_for_client(place, number, draft.into_command());
@@ -223,6 +231,7 @@ impl World {
         for number in due {
             self.ask(number);
         }
+        self.remove_hosts_that_block_the_raise();
         if self.faults_ended {
             for order in awaited_orders(&self.newest_state()) {
                 self.give_order(order);
@@ -232,6 +241,16 @@ impl World {
             return;
         }
         self.after(POLL_INTERVAL, SimEvent::Operators);
+    }
+
+    /// Removes each lost host that an old cluster is waiting for, as `relupctl status` advises.
+    fn remove_hosts_that_block_the_raise(&mut self) {
+        let state = self.newest_state();
+        for blocking in state.nodes_blocking_raise() {
+            if let Some(host) = self.nodes.iter().position(|node| node.id == blocking.id && node.dead) {
+                self.order_once(OperatorOrder::Remove { host });
+            }
+        }
     }
 
     /// Each waiting plan schedules an event of its own. Only the regular one schedules the next.

@@ -80,8 +80,7 @@ pub(super) fn draft_for(
         draft.exemptions.migrates = draft.runs_tasks && random.chance(300);
         draft.exemptions.allows_downtime = random.chance(100);
     }
-    let requested =
-        random.pick(&draft.steps).map(|step| step.node).filter(|_| can_skip && random.chance(200));
+    let requested = random.pick(&draft.steps).map(|step| step.node).filter(|_| random.chance(200));
     let dead = dead.into_iter().map(|host| (genesis::node_id(host), Duration::ZERO)).collect();
     Draft { proposal, ..draft }.arranged(state, &Skips { requested: requested.into_iter().collect(), dead })
 }

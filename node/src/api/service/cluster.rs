@@ -189,8 +189,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let newest = state.present_nodes().map(|record| record.reads).fold(Format::NEWEST, Format::max);
         let to = state.next_format().unwrap_or(newest);
         self.0.propose(actor, Command::RaiseFormat { to }).await?;
-        let notes = view::settings::defaults_after_raise(&state, to).iter().map(|note| note.line()).collect();
-        Ok(Response::new(v1::RaiseFormatResponse { format: to.0.into(), notes }))
+        Ok(Response::new(v1::RaiseFormatResponse { format: to.0.into(), notes: Vec::new() }))
     }
 }
 

@@ -258,7 +258,7 @@ fn preflight(answer: &PreflightAnswer) -> v1::Preflight {
 
 fn planned_checks(found: &PlannedCheck) -> v1::Check {
     let unknown = |reason: &str| v1::Check {
-        name: found.name.to_string(),
+        name: found.name.api_name(),
         result: v1::CheckResult::Unknown.into(),
         reason: reason.to_owned(),
         remedy: String::new(),
@@ -279,7 +279,7 @@ pub(super) fn check(check: &Check) -> v1::Check {
         CheckResult::Failed { reason, remedy } => (v1::CheckResult::Failed, reason.as_str(), remedy.as_str()),
     };
     v1::Check {
-        name: check.name.to_string(),
+        name: check.name.api_name(),
         result: result.into(),
         reason: reason.to_owned(),
         remedy: remedy.to_owned(),

@@ -1,17 +1,20 @@
-//! Rolls relupd itself over hosts that serve an app: from a released version to this one and back, also during a
+//! Rolls relupd itself over hosts that serve an app: from the previous release to this one and back, also during a
 //! rollout, with a daemon that does not start, and with a power cut. Finally raises the format.
 
 mod formats;
+pub mod one_way;
+mod packages;
 
 use super::parts::figures;
 use crate::artifacts::{Binaries, Samples};
 use crate::cluster::APP;
 use crate::ctl::CommandOutput;
-use crate::hosts::rig::{ContainerHosts, checks, install, packages, sandbox};
+use crate::hosts::rig::{ContainerHosts, checks, install};
 use crate::load::LoadClient;
 use crate::report::{Figure, Show};
 use crate::wait;
 use anyhow::{Context as _, ensure};
+use packages::{BROKEN, NEXT, OLD, Packages, refuse_without_trust, trust};
 use relupd_sys::clock::monotonic;
 use serde_json::Value;
 use std::fs;
@@ -20,15 +23,6 @@ use std::time::Duration;
 
 /// The installer's record on a host.
 const PROGRESS: &str = "/var/lib/relupd-upgrade/progress.json";
-
-/// Labels of the packages. `OLD` contains whichever released version the hosts began with.
-const OLD: &str = "0.1.0-2";
-const NEXT: &str = "0.1.0-3";
-const BROKEN: &str = "0.1.0-4";
-/// The relupctl in `--programs` drives the whole scene. Its wording in 0.1.0 and 0.2.0, then since 0.3.0.
-const UNTRUSTED_KEY: [&str; 2] =
-    ["does not take packages signed by this key", "does not trust the signing key"];
-const HAND_OVER: [&str; 2] = ["hands over", "transferring leadership"];
 
 /// dpkg, a minute in which the new daemon is checked, the rollback, and a busy machine.
 const PATIENCE: Duration = Duration::from_secs(180);
@@ -41,10 +35,6 @@ pub async fn play(
     show: Show,
 ) -> anyhow::Result<Vec<Figure>> {
     let packages = Packages::make(hosts, next)?;
-    // relupd 0.1.0 knows neither settings nor tasks.
-    if sandbox::run_tool(&hosts.binaries().relupd.to_string_lossy(), &["--version"])?.contains(" 0.1.0") {
-        hosts.without_environment();
-    }
     hosts.form().await?;
     hosts.set_up_app().await?;
     hosts.install_app(samples, &["0.1.0"]).await?;
@@ -89,69 +79,9 @@ pub async fn play(
     roll(hosts, &packages, NEXT, show).await?;
     let developer = formats::try_newer_formats(hosts, next, show).await?;
     back_during_a_rollout(hosts, samples, &packages, show).await?;
-    if let Some(developer) = developer {
-        formats::deploy_with_released(hosts, developer).await?;
-    }
+    formats::deploy_with_released(hosts, developer).await?;
     raise_format(hosts, samples, &packages, show).await?;
     Ok(figures)
-}
-
-/// The packages, and the key that signs them.
-struct Packages {
-    directory: PathBuf,
-    old: PathBuf,
-    next: PathBuf,
-    broken: PathBuf,
-    key: String,
-}
-
-impl Packages {
-    fn make(hosts: &ContainerHosts, next: &Binaries) -> anyhow::Result<Self> {
-        let directory = hosts.directory().join("packages");
-        fs::create_dir_all(&directory)?;
-        let old = packages::build_package_as(hosts.binaries(), OLD, &directory)?;
-        let next = packages::build_package_as(next, NEXT, &directory)?;
-        let broken = packages::build_broken_package(&old, BROKEN, &directory)?;
-        let key = directory.join("key.pem").to_string_lossy().into_owned();
-        Ok(Self { directory, old, next, broken, key })
-    }
-
-    fn path(&self, version: &str) -> String {
-        let path = match version {
-            OLD => &self.old,
-            NEXT => &self.next,
-            _ => &self.broken,
-        };
-        path.to_string_lossy().into_owned()
-    }
-}
-
-/// Hosts that trust no key must refuse, and name the remedy.
-async fn refuse_without_trust(hosts: &ContainerHosts, packages: &Packages, show: Show) -> anyhow::Result<()> {
-    let ctl = hosts.ctl(0)?;
-    ctl.run(&["upgrade", "new-key", &packages.key]).await?;
-    let refused =
-        ctl.expect_refusal(&["cluster", "upgrade", &packages.path(OLD), "--key", &packages.key]).await?;
-    ensure!(refused.contains("relupctl upgrade trust"), "the refusal names no remedy: {refused}");
-    show.confirmed("hosts without a trusted key refuse, and name the command to run");
-    Ok(())
-}
-
-async fn trust(hosts: &ContainerHosts, packages: &Packages) -> anyhow::Result<()> {
-    let public = hosts.ctl(0)?.run(&["upgrade", "key", "--key", &packages.key]).await?.stdout;
-    for host in hosts.all() {
-        host.write("/root/ada.pem", &public)?;
-        host.run(&["relupctl", "upgrade", "trust", "/root/ada.pem"]).await?;
-    }
-    let ctl = hosts.ctl(0)?;
-    let other = packages.directory.join("other.pem").to_string_lossy().into_owned();
-    ctl.run(&["upgrade", "new-key", &other]).await?;
-    let refused = ctl.expect_refusal(&["cluster", "upgrade", &packages.path(OLD), "--key", &other]).await?;
-    ensure!(
-        UNTRUSTED_KEY.iter().any(|text| refused.contains(text)),
-        "unexpected answer to a foreign key: {refused}"
-    );
-    Ok(())
 }
 
 /// Upgrades the whole cluster through its first host. Returns how long it took.
@@ -171,7 +101,7 @@ async fn roll(
         ensure!(node.daemon_version == version, "{} runs {}", node.name, node.daemon_version);
     }
     let lines: Vec<&str> = ended.stdout.lines().collect();
-    let handed = lines.iter().position(|line| HAND_OVER.iter().any(|text| line.contains(text)));
+    let handed = lines.iter().position(|line| line.contains("transferring leadership"));
     let handed = handed.context("the leader did not hand over")?;
     ensure!(
         lines[handed..].iter().filter(|line| line.contains(" -> ")).count() == 1,
@@ -308,8 +238,7 @@ async fn back_during_a_rollout(
     Ok(())
 }
 
-/// Raising the format cannot be undone. After format 1, new releases get directories of their own, so this
-/// also rolls hot out of the shared layout and back into it.
+/// Raises the format and rolls hot in it. From then on, the released package is refused.
 async fn raise_format(
     hosts: &ContainerHosts,
     samples: &Samples,
