@@ -1,7 +1,7 @@
 //! Durations as users write and read them, such as `1m 30s`.
 //!
 //! jiff's syntax would refuse `1.5d`, `2M` and `30s 1m`, which specs and scripts may contain. The printed form is
-//! frozen, because format 1 stores it in messages.
+//! frozen, because 0.1.0 stored it in messages.
 
 use std::time::Duration;
 

@@ -126,8 +126,8 @@ numbered_id!(
     "g and a number, e.g. g3"
 );
 numbered_id!(
-    /// An app's settings, numbered after the plan that introduced them: p12 introduces s12. Settings that predate
-    /// format 11 are s0.
+    /// An app's settings, numbered after the plan that introduced them: p12 introduces s12. Those that 0.1.0 deployed
+    /// are s0.
     #[derive(Default)]
     SettingsId,
     "a settings id",
@@ -143,7 +143,7 @@ numbered_id!(
 );
 
 impl SettingsId {
-    /// The settings that an app was started with before format 11.
+    /// The settings that an app was started with by 0.1.0, which did not number them.
     pub const UNNUMBERED: Self = Self(0);
 
     #[must_use]

@@ -1,4 +1,4 @@
-//! What an operator changes with `relupctl deploy`, besides the version. Since format 12.
+//! What an operator changes with `relupctl deploy`, besides the version.
 
 use crate::host::VARIABLE;
 use relupd_core::spec::{
@@ -23,7 +23,7 @@ pub enum SpecEdit {
     LongerRevertDeadline,
     Method(MethodPolicy),
     CrashGate(GateAction),
-    /// Sets `already_unhealthy` and `unreachable` to `"refuse"`, or removes both keys. Since format 13.
+    /// Sets `already_unhealthy` and `unreachable` to `"refuse"`, or removes both keys.
     Refusals {
         are_explicit: bool,
     },

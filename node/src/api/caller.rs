@@ -33,7 +33,7 @@ impl ClientCertificate {
     }
 
     /// An operator is known by their key, which survives renewals and which a stolen CA key cannot forge. Records from
-    /// before format 12 have only a serial number.
+    /// before 0.3.0 have only a serial number.
     pub(crate) fn operator<'a>(&self, state: &'a ClusterState) -> Result<&'a OperatorRecord, Denied> {
         let serial = self.holder.serial().to_string();
         if state.authority.revoked.contains_key(&serial) {

@@ -1,6 +1,7 @@
 //! Rules of the architecture, checked by reading the sources.
 
 use regex::Regex;
+use relupd_core::format::Format;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -387,4 +388,37 @@ fn every_error_passes_on_the_hints_of_its_source() {
     assert_eq!(variants_that_drop_hints(&code), Vec::<String>::new());
     let forgotten = code.replace("#[diagnostic(forward(0))]", "");
     assert!(variants_that_drop_hints(&forgotten).len() > 20);
+}
+
+/// The mentions of a format in which no daemon manages apps: by a constant, by a literal, or in words.
+fn retired_formats(code: &str) -> Vec<&str> {
+    let mention = r"Format::(?:FIRST|OF_0_[0-6])\b|\bFormat\((\d+)\)|\b[Ff]ormats?[ _](?:\n\s*//[/!]? )?(\d+)\b";
+    let is_retired = |found: &regex::Captures<'_>| {
+        let number = found.get(1).or(found.get(2));
+        number.is_none_or(|number| Format(number.as_str().parse().unwrap()) < Format::OLDEST_LIVE)
+    };
+    Regex::new(mention).unwrap().captures_iter(code).filter(is_retired).map(|found| found.get_match().as_str()).collect()
+}
+
+/// Everything else runs only in a live format, so it needs no rule of an older one.
+#[test]
+fn only_the_state_names_a_retired_format() {
+    let mut files = Vec::new();
+    for folder in PRODUCT.map(|package| format!("{package}/src")).iter().map(String::as_str).chain(TEST_TOOLS.iter().copied()) {
+        rust_files(&workspace().join(folder), &mut files);
+    }
+    let state = workspace().join("node/core/src/state");
+    let (own, others): (Vec<_>, Vec<_>) = files.iter().partition(|file| file.starts_with(&state));
+    let mentions = |file: &&PathBuf| {
+        let code = fs::read_to_string(file).unwrap();
+        Vec::from_iter(retired_formats(&code).iter().map(|mention| format!("{}: {mention}", file.display())))
+    };
+    assert!(own.iter().flat_map(mentions).count() > 10, "the state has moved");
+    assert_eq!(Vec::from_iter(others.iter().flat_map(mentions)), [""; 0], "move this to `state/migrate`");
+}
+
+#[test]
+fn a_retired_format_is_found_in_code_and_in_words() {
+    let code = "Format::OF_0_5 Format::OF_0_7 Format(14) Format(16) // Since format 12, and in format 15.";
+    assert_eq!(retired_formats(code), ["Format::OF_0_5", "Format(14)", "format 12"]);
 }

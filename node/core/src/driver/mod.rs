@@ -27,7 +27,7 @@ pub enum Method {
     Restart,
     /// First installation.
     First,
-    /// Start a new instance, check its health, switch traffic to it, stop the old one. Since format 11.
+    /// Start a new instance, check its health, switch traffic to it, stop the old one.
     Overlap,
 }
 
@@ -49,7 +49,7 @@ pub struct Observation {
     pub permanent: Option<Revision>,
     pub running: Running,
     pub condition: Condition,
-    /// The instance in the other slot, if any. The other fields describe the current slot. Since format 11.
+    /// The instance in the other slot, if any. The other fields describe the current slot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "beside")]
     pub old_instance: Option<Box<OldInstance>>,
@@ -233,9 +233,9 @@ pub enum RollbackStrategy {
     Restart,
     /// For a first installation: stop the app and delete its files.
     Unplace,
-    /// Switch to the instance that still runs `from`, or start one in the other slot. Since format 11.
+    /// Switch to the instance that still runs `from`, or start one in the other slot.
     Overlap,
-    /// After a failed restart: the new instance already runs what `from` would start, so it stays. Since format 14.
+    /// After a failed restart: the new instance already runs what `from` would start, so it stays.
     KeepInstance,
 }
 

@@ -5,7 +5,7 @@ use crate::{Message, message};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A release version plus its settings. Stored as a string: just the version if the settings predate format 11.
+/// A release version plus its settings. Stored as a string: just the version if the settings have no number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Revision {

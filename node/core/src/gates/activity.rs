@@ -18,7 +18,7 @@ pub enum Activity {
     /// It is installing this release, or rolling it back. No sample is taken until that is over.
     Changing(ReleaseVersion),
     Trial(Arc<Subject>),
-    /// It runs the release that it had before this rollout, while other nodes may run the new one. Since format 15.
+    /// It runs the release that it had before this rollout, while other nodes may run the new one.
     Exposed(Arc<Subject>, Part),
 }
 

@@ -34,46 +34,40 @@ pub struct App {
     pub rollout: Option<RolloutId>,
     /// One per node that runs the app or should run it.
     pub instances: BTreeMap<NodeId, Arc<Instance>>,
-    /// The specs whose settings are in use on a node or may be needed for a rollback. Since format 11.
+    /// The specs whose settings are in use on a node or may be needed for a rollback.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<SettingsId, Arc<AppSpec>>,
-    /// The snapshot of host variables that belongs to each set of settings. Since format 11.
+    /// The snapshot of host variables that belongs to each set of settings.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub variables: BTreeMap<SettingsId, HostVariables>,
-    /// The revisions that `relupctl rollback` can return to, oldest first. The last is `current`. Since format 11.
+    /// The revisions that `relupctl rollback` can return to, oldest first. The last is `current`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub history: Vec<HistoryEntry>,
-    /// Set while the app is being removed from every node. Since format 11.
+    /// Set while the app is being removed from every node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub removal: Option<Removal>,
-    /// Since format 11.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: Secrets,
-    /// Versions in the order they were first committed, to tell an upgrade from a downgrade. Since format 11.
+    /// Versions in the order they were first committed, to tell an upgrade from a downgrade.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub committed: Arc<Vec<ReleaseVersion>>,
-    /// The task that is, or may still be, running. Since format 11.
+    /// The task that is, or may still be, running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<TaskOrder>,
-    /// Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<Arc<AppCluster>>,
-    /// Since format 12.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub freeze: Option<Arc<Freeze>>,
-    /// New crashes since the last deploy. Since format 13.
+    /// New crashes since the last deploy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub late_crashes: Vec<CrashReport>,
-    /// Since format 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maintenance: Option<Arc<Maintenance>>,
-    /// Since format 13.
     #[serde(default, skip_serializing_if = "Https::is_empty")]
     pub https: Arc<Https>,
-    /// Since format 14.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site_failure: Option<Arc<SiteFailure>>,
-    /// Stays until an instance is healthy, so that only one is tried. Since format 15.
+    /// Stays until an instance is healthy, so that only one is tried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stuck_replacement: Option<StuckReplacement>,
 }
@@ -283,18 +277,18 @@ pub struct Instance {
     /// The revision of the last failed catch-up, which is not retried without `node repair`.
     pub catch_up_failed: Option<RevisionId>,
     /// The node gets this revision only once it is healthy: an operator skipped it, or it was failing and a catch-up
-    /// did not help. Since format 13.
+    /// did not help.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catch_up_when_healthy: Option<RevisionId>,
     /// Incremented by `node repair`; the agent repairs once per increment.
     pub repair: u64,
-    /// Reported by the agent: settings that have changed on the host since the VM started. Since format 11.
+    /// Reported by the agent: settings that have changed on the host since the VM started.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub differs: BTreeSet<String>,
-    /// The app is being removed from this node, which does not match the spec. Since format 11.
+    /// The app is being removed from this node, which does not match the spec.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaves: bool,
-    /// When the node last got the turn to replace it for being unhealthy. Since format 14.
+    /// When the node last got the turn to replace it for being unhealthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_at: Option<Timestamp>,
 }

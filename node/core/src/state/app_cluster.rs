@@ -22,8 +22,7 @@ pub struct AppCluster {
     pub authority: Vec<u8>,
     #[serde(rename = "seats")]
     pub identities: BTreeMap<NodeId, Arc<AppIdentity>>,
-    /// CAs that are also trusted during a rotation. Until it renews certificates, the last one is the new CA. This and
-    /// the following are since format 12.
+    /// CAs that are also trusted during a rotation. Until it renews certificates, the last one is the new CA.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub other_authorities: Vec<Vec<u8>>,
     /// Nodes whose credentials are from an earlier CA.

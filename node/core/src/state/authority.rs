@@ -22,7 +22,7 @@ pub struct Authority {
     /// Unexpired join tokens, including used ones.
     pub tokens: BTreeMap<TokenId, TokenRecord>,
     pub operators: BTreeMap<String, OperatorRecord>,
-    /// Counts the commands that sign, seal or change keys. This and the following are since format 12.
+    /// Counts the commands that sign, seal or change keys.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub epoch: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]

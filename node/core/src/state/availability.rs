@@ -1,4 +1,4 @@
-//! Counts an app's healthy instances against `health.min_healthy`. Since format 15.
+//! Counts an app's healthy instances against `health.min_healthy`.
 
 use super::ClusterState;
 use super::app::{App, Instance};

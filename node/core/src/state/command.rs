@@ -82,7 +82,7 @@ pub enum Command {
     RemoveNode {
         node: NodeId,
         /// [`ClusterState::unavailable`](crate::state::ClusterState::unavailable) when the proposer checked the
-        /// quorum. Since format 12.
+        /// quorum.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         unavailable: Option<BTreeSet<NodeId>>,
     },
@@ -90,12 +90,11 @@ pub enum Command {
         node: NodeId,
         name: String,
     },
-    /// Overrides labels of the node's configuration file. Since format 13.
+    /// Overrides labels of the node's configuration file.
     SetNodeLabels {
         node: NodeId,
         changes: LabelChanges,
     },
-    /// Since format 14.
     SetHostAddresses {
         node: NodeId,
         addresses: HostAddresses,
@@ -119,7 +118,7 @@ pub enum Command {
         node: NodeId,
         sealed: Vec<u8>,
     },
-    /// Applies only if no key has changed since it was built. This and the next are since format 12.
+    /// Applies only if no key has changed since it was built.
     Fenced {
         epoch: u64,
         command: Box<Self>,
@@ -199,13 +198,13 @@ pub enum Command {
         to: RevisionId,
         steps: Vec<PlanStep>,
         purpose: Purpose,
-        /// The revision gets the spec's settings, under this plan's number. Since format 11.
+        /// The revision gets the spec's settings, under this plan's number.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         renews_settings: bool,
-        /// Nodes that the app is removed from when the rollout completes. Since format 11.
+        /// Nodes that the app is removed from when the rollout completes.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         leaving: Vec<NodeId>,
-        /// Whether the app's tasks run before any node changes. Since format 11.
+        /// Whether the app's tasks run before any node changes.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         runs_tasks: bool,
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -216,7 +215,7 @@ pub enum Command {
     StartRollout {
         plan: PlanId,
     },
-    /// Starts a rollout regardless of freezes and deploy windows. This and the next five are since format 12.
+    /// Starts a rollout regardless of freezes and deploy windows.
     OverrideAndStart {
         plan: PlanId,
         reason: String,
@@ -242,21 +241,19 @@ pub enum Command {
     /// Replaces the alerts. Each new one becomes an event.
     SetAlerts {
         alerts: BTreeSet<Alert>,
-        /// Of the new ones. Since format 15, where each that is gone becomes an event too.
+        /// Of the new ones. Each alert that is gone becomes an event too.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         starts: Vec<AlertStart>,
     },
-    /// `None` records that the site has recovered. Since format 14.
+    /// `None` records that the site has recovered.
     SetSiteFailure {
         app: AppName,
         failure: Option<SiteFailure>,
     },
-    /// Since format 13.
     SetMaintenance {
         app: AppName,
         on: bool,
     },
-    /// Since format 13.
     ChangeHttps {
         app: AppName,
         change: Box<HttpsChange>,
@@ -314,7 +311,7 @@ pub enum Command {
         healthy: Option<bool>,
         #[serde(default)]
         noted: Option<Box<RolloutNotes>>,
-        /// Settings that have changed on the host since the VM started. Since format 11.
+        /// Settings that have changed on the host since the VM started.
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
         differs: BTreeSet<String>,
     },
@@ -334,19 +331,18 @@ pub enum Command {
         #[serde(rename = "mishap")]
         incident: Incident,
     },
-    /// Changes nothing unless [`lacks_late_crash`](crate::state::ClusterState::lacks_late_crash). Since format 13.
+    /// Changes nothing unless [`lacks_late_crash`](crate::state::ClusterState::lacks_late_crash).
     ReportLateCrash {
         node: NodeId,
         app: AppName,
         crash: RepeatedCrash,
     },
-    /// Changes nothing unless [`lacks_harms`](crate::state::ClusterState::lacks_harms). Since format 15.
+    /// Changes nothing unless [`lacks_harms`](crate::state::ClusterState::lacks_harms).
     ReportHarms {
         node: NodeId,
         rollout: RolloutId,
         harms: Vec<Harm>,
     },
-    /// This and the next are since format 14.
     SetProxyAuthority {
         node: NodeId,
         certificate: Vec<u8>,
@@ -356,7 +352,7 @@ pub enum Command {
         node: NodeId,
         app: AppName,
     },
-    /// Asks to be the one instance that is replaced while all are stuck. It is granted like a turn. Since format 15.
+    /// Asks to be the one instance that is replaced while all are stuck. It is granted like a turn.
     ClaimStuckReplacement {
         node: NodeId,
         app: AppName,
@@ -443,12 +439,12 @@ pub enum Decision {
         node: NodeId,
         reason: FactOrText<LeftOut>,
     },
-    /// The app is failing on this node, which therefore moves ahead of the others. Since format 13.
+    /// The app is failing on this node, which therefore moves ahead of the others.
     MarkFailing {
         node: NodeId,
         how: Failing,
     },
-    /// What unchanged nodes have reported so far is put down to the loss of this host. Since format 15.
+    /// What unchanged nodes have reported so far is put down to the loss of this host.
     ExcuseHarms {
         lost: NodeId,
     },
@@ -530,7 +526,7 @@ pub enum Report {
         checks: Vec<Check>,
     },
     /// Just before a hot upgrade, the VM turned out to need a restart. Nothing was changed, and the checks for `method`
-    /// have passed. Since format 12, and since format 15 also before an overlap.
+    /// have passed.
     NeedsRestart {
         method: Method,
         check: Check,

@@ -60,7 +60,7 @@ pub enum EventDetail {
         name: String,
         console: bool,
     },
-    /// This and the next five are since format 12. `None` ends the freeze.
+    /// `None` ends the freeze.
     Freeze {
         reason: Option<String>,
     },
@@ -78,23 +78,19 @@ pub enum EventDetail {
     WebhookTested {
         name: String,
     },
-    /// Since format 13.
     LateCrash {
         crash: RepeatedCrash,
         commit: Option<Box<Commit>>,
     },
-    /// Since format 13.
     Maintenance {
         on: bool,
     },
-    /// Since format 13.
     Https(HttpsEvent),
-    /// This and the next are since format 14.
     SiteFailing(Box<SiteFailure>),
     SiteRecovered {
         failing_since: Timestamp,
     },
-    /// Takes the place of `Alert`. This and the next are since format 15.
+    /// Takes the place of `Alert`.
     AlertRaised(Box<AlertStart>),
     AlertResolved(Alert),
     AppCreated,
@@ -149,7 +145,6 @@ pub enum EventDetail {
         former: String,
         name: String,
     },
-    /// Since format 13.
     LabelsChanged {
         changes: LabelChanges,
     },
@@ -164,7 +159,6 @@ pub enum EventDetail {
     OperatorRevoked {
         name: String,
     },
-    /// This and the next three are since format 12.
     OperatorRenewed {
         name: String,
     },
@@ -179,7 +173,6 @@ pub enum EventDetail {
     },
     RolloutStarted {
         version: ReleaseVersion,
-        /// Since format 12.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         commit: Option<Box<Commit>>,
     },

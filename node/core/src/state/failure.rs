@@ -29,7 +29,7 @@ pub enum Failure {
     Commit {
         reason: FactOrText<Cause>,
     },
-    /// A gate that is set to fail found this. Since format 12.
+    /// A gate that is set to fail found this.
     Gate {
         finding: Box<Finding>,
     },

@@ -1,4 +1,4 @@
-//! What the gates found on an upgraded node. This summary is all of its signals that the state holds. Since format 12.
+//! What the gates found on an upgraded node. This summary is all of its signals that the state holds.
 
 use crate::spec::gates::{Signal, Threshold};
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ pub enum Finding {
         served: u64,
         wanted: u32,
     },
-    /// The VM has not connected to the running VMs on these nodes, although its predecessor had. Since format 15.
+    /// The VM has not connected to the running VMs on these nodes, although its predecessor had.
     Unconnected {
         peers: Vec<String>,
     },
@@ -65,7 +65,7 @@ pub struct NewCrash {
     pub signature: String,
     pub is_changed: bool,
     pub count: u64,
-    /// How many of them ended a process that had lived since the upgrade. Since format 13.
+    /// How many of them ended a process that had lived since the upgrade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub long_lived: Option<u64>,
     pub within: Duration,
@@ -91,7 +91,7 @@ pub enum Caveat {
     NoBaseline,
 }
 
-/// What the gates saw on a node until it passed its bake or failed. Since format 13.
+/// What the gates saw on a node until it passed its bake or failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Observed {
     pub span: Duration,
@@ -122,7 +122,7 @@ pub struct WorseRate {
     /// On `peers`, at the same time.
     pub elsewhere: Option<Measure>,
     pub peers: Vec<String>,
-    /// Set if most requests fail or hang. Since format 13.
+    /// Set if most requests fail or hang.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outage: Option<Outage>,
 }

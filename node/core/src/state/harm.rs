@@ -1,5 +1,5 @@
 //! What happens to the nodes that a rollout has not changed yet. Nodes of one Erlang cluster share messages and data,
-//! so a release can harm them while its own node looks fine. Since format 15.
+//! so a release can harm them while its own node looks fine.
 
 use super::finding::NewCrash;
 use crate::ids::NodeId;

@@ -1,4 +1,4 @@
-//! The certificates of an app's domains, and the progress of their orders. Since format 13.
+//! The certificates of an app's domains, and the progress of their orders.
 
 use crate::ids::NodeId;
 use jiff::Timestamp;

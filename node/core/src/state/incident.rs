@@ -9,7 +9,7 @@ use std::time::Duration;
 pub struct VmSession {
     /// False for a single expression or command.
     pub is_console: bool,
-    /// A one-off command, which runs in a new process. Since format 13.
+    /// A one-off command, which runs in a new process.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_run: bool,
     /// `None` when the session starts.
@@ -25,7 +25,7 @@ pub enum Incident {
     Unhealthy { why: String },
     /// The VM wrote a crash dump.
     Dumped { name: String, slogan: String },
-    /// The node replaces its instance after `health.restart_after`. This and the next are since format 14.
+    /// The node replaces its instance after `health.restart_after`.
     Replaced { why: String },
     /// This many replacements did not help, so the node makes no more.
     NotReplaced { attempts: u32 },

@@ -1,4 +1,4 @@
-//! New crashes that nodes report after a deploy. They are only shown, and never roll anything back. Since format 13.
+//! New crashes that nodes report after a deploy. They are only shown, and never roll anything back.
 
 use crate::ids::{NodeId, ReleaseVersion, RolloutId};
 use jiff::Timestamp;
@@ -14,7 +14,7 @@ pub struct RepeatedCrash {
     pub signature: String,
     pub count: u64,
     /// The last rollout, if that did not deploy this release. The crash is then no reason to roll the release back. The
-    /// cluster sets it. Since format 15.
+    /// cluster sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<RolloutId>,
 }
@@ -25,7 +25,7 @@ pub struct CrashReport {
     pub crash: RepeatedCrash,
     pub node: NodeId,
     pub at: Timestamp,
-    /// It began while the whole site was failing, well after the deploy. Since format 14.
+    /// It began while the whole site was failing, well after the deploy.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_outage: bool,
 }

@@ -78,19 +78,17 @@ pub struct ClusterState {
     /// during a read, and an entry changes little of it.
     pub nodes: BTreeMap<NodeId, Arc<NodeRecord>>,
     pub releases: Arc<BTreeMap<ReleaseName, BTreeMap<ReleaseVersion, Arc<ReleaseRecord>>>>,
-    /// Since format 11.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removed: Arc<BTreeMap<ReleaseName, BTreeMap<ReleaseVersion, RemovedRelease>>>,
     /// Releases that no rollout may use, by manifest.
     pub quarantine: BTreeMap<Digest, Quarantine>,
     pub apps: BTreeMap<AppName, App>,
-    /// The secrets of apps that have no spec yet, with one version each. Since format 12.
+    /// The secrets of apps that have no spec yet, with one version each.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub early_secrets: BTreeMap<AppName, secret::Secrets>,
-    /// Since format 12.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub webhooks: BTreeMap<String, Arc<webhook::Webhook>>,
-    /// Empty without webhooks. Since format 12.
+    /// Empty without webhooks.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub alerts: Arc<BTreeSet<alert::Alert>>,
     /// The newest plans.

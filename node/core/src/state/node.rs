@@ -35,16 +35,14 @@ pub struct NodeRecord {
     pub reads: Format,
     pub joined_at: Timestamp,
     pub membership: Membership,
-    /// Since format 11.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<Drain>,
-    /// The latest change that an operator made to each label. Since format 13.
+    /// The latest change that an operator made to each label.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub label_changes: LabelChanges,
-    /// The CA (DER) that signs the certificates of its proxy, and nothing else. Since format 14.
+    /// The CA (DER) that signs the certificates of its proxy, and nothing else.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_authority: Option<Vec<u8>>,
-    /// Since format 14.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<HostAddresses>,
 }
@@ -126,14 +124,14 @@ pub struct OperatorRecord {
     /// May run code in the apps' VMs. No role implies this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub console: bool,
-    /// The digest of the public key, which all of the operator's certificates share. Since format 12.
+    /// The digest of the public key, which all of the operator's certificates share.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Digest>,
     #[serde(default, skip_serializing_if = "KeyLimits::is_empty")]
     pub limits: KeyLimits,
 }
 
-/// What an operator's key is limited to. Renewals keep the limits. Since format 15.
+/// What an operator's key is limited to. Renewals keep the limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyLimits {
     /// If empty, the key is for all apps and for the cluster.

@@ -26,10 +26,10 @@ pub struct Plan {
     pub purpose: Purpose,
     pub made_by: FactOrText<Actor>,
     pub made_at: Timestamp,
-    /// Nodes that the app is removed from when the rollout completes. Since format 11.
+    /// Nodes that the app is removed from when the rollout completes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaving: Vec<NodeId>,
-    /// Whether the app's tasks run before any node changes. Since format 11.
+    /// Whether the app's tasks run before any node changes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub runs_tasks: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -38,7 +38,7 @@ pub struct Plan {
     pub exemptions: Exemptions,
 }
 
-/// The rules that a rollout does not enforce. Since format 15.
+/// The rules that a rollout does not enforce.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exemptions {
     /// Its tasks bring new migrations, so trouble on the nodes that it has not changed does not halt it.
@@ -54,13 +54,13 @@ impl Exemptions {
     }
 }
 
-/// A spec that is applied only if the plan that was made for it starts. Since format 12.
+/// A spec that is applied only if the plan that was made for it starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
     pub spec: AppSpec,
     /// Replaces the spec's `upgrade.method` for this rollout only.
     pub method: Option<MethodPolicy>,
-    /// The quarantine to lift along with it. Since format 13.
+    /// The quarantine to lift along with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lifts: Option<Digest>,
 }
@@ -77,7 +77,7 @@ pub struct PlanStep {
     #[serde(rename = "way_back")]
     pub rollback: Vec<RollbackStrategy>,
     pub canary: bool,
-    /// Why the rollout leaves this node out. Since format 13.
+    /// Why the rollout leaves this node out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skip: Option<LeftOut>,
 }
@@ -102,7 +102,7 @@ pub enum Because {
         from: Option<String>,
         to: Option<String>,
     },
-    /// The upgrade changes a library that TLS distribution depends on. Since format 11.
+    /// The upgrade changes a library that TLS distribution depends on.
     CarriesTls {
         library: String,
     },
@@ -122,12 +122,12 @@ pub enum Because {
         from: ReleaseVersion,
         to: ReleaseVersion,
     },
-    /// A relup was derived between the two versions. Each node decides whether its VM can take it. Since format 12.
+    /// A relup was derived between the two versions. Each node decides whether its VM can take it.
     Derived {
         from: ReleaseVersion,
         to: ReleaseVersion,
     },
-    /// A hot upgrade between the same releases has failed, possibly on old state. Since format 14.
+    /// A hot upgrade between the same releases has failed, possibly on old state.
     FailedHot {
         rollout: RolloutId,
     },
@@ -170,8 +170,8 @@ pub enum LeftOut {
     /// It is unknown whether its app was healthy before the rollout.
     HealthUnknown,
     Removed,
-    /// An operator named it, although it was reachable. Since format 13.
+    /// An operator named it, although it was reachable.
     Requested,
-    /// It failed the checks of a rollback, or did not finish them in time. Since format 14.
+    /// It failed the checks of a rollback, or did not finish them in time.
     NotPrepared,
 }

@@ -8,7 +8,7 @@ pub enum Purpose {
     Roll,
     /// The cluster moves one node to the app's committed release.
     CatchUp,
-    /// An operator rolls back to an earlier revision, so unhealthy nodes are expected. Since format 11.
+    /// An operator rolls back to an earlier revision, so unhealthy nodes are expected.
     #[serde(rename = "Return")]
     Rollback,
 }

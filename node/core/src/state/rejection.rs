@@ -22,7 +22,6 @@ pub enum Rejection {
         token: TokenId,
         reason: FactOrText<BadToken>,
     },
-    /// This and the next three are since format 12.
     Frozen {
         app: AppName,
         reason: String,
@@ -48,7 +47,7 @@ pub enum Rejection {
     },
     /// Renaming the node would change this app's release root.
     RootNamesNode(AppName),
-    /// With these labels, the app would have no node in service. This and the next are since format 13.
+    /// With these labels, the app would have no node in service.
     LastMatchingNode {
         app: AppName,
         node: NodeId,
@@ -75,7 +74,7 @@ pub enum Rejection {
         reason: Box<FactOrText<Failure>>,
     },
     NotQuarantined(Digest),
-    /// A key that is limited to other apps has pushed the release. Since format 15.
+    /// A key that is limited to other apps has pushed the release.
     ReleaseOfOtherApps {
         version: ReleaseVersion,
         app: AppName,
@@ -149,8 +148,7 @@ pub enum Rejection {
         node: NodeId,
         root: String,
     },
-    /// Another app claims this domain or, if it is `None`, has no domains either. This and the next two are since
-    /// format 13.
+    /// Another app claims this domain or, if it is `None`, has no domains either.
     DomainTaken {
         app: AppName,
         domain: Option<String>,

@@ -29,7 +29,6 @@ pub struct RevisionId {
     pub name: ReleaseName,
     pub version: ReleaseVersion,
     pub manifest: Digest,
-    /// Stored since format 11.
     #[serde(default, skip_serializing_if = "SettingsId::is_unnumbered")]
     pub settings: SettingsId,
 }
@@ -87,19 +86,19 @@ pub struct ReleaseRecord {
     /// Set if the cluster generated the release's relup.
     #[serde(default)]
     pub made_from: Option<Box<MadeFrom>>,
-    /// Whether a rollout has installed it, after which its content cannot change. Recorded since format 11.
+    /// Whether a rollout has installed it, after which its content cannot change.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_run: bool,
     #[serde(default, skip_serializing_if = "Attachments::is_empty")]
     pub attachments: Attachments,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Box<Origin>>,
-    /// The only apps that may run it, if a key that is limited to them has pushed it. Since format 15.
+    /// The only apps that may run it, if a key that is limited to them has pushed it.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub only_for: BTreeSet<AppName>,
 }
 
-/// What a release was built from. Since format 12.
+/// What a release was built from.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     /// The version in its files.
@@ -120,7 +119,7 @@ pub struct Commit {
 }
 
 /// What is stored beside a release, each as the digest of a manifest of its own. The release's files stay as they are,
-/// so it can gain attachments while it runs. Since format 12.
+/// so it can gain attachments while it runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachments {
     /// What its build directory showed when it was pushed.

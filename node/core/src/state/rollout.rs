@@ -43,13 +43,13 @@ pub struct Rollout {
     pub started_at: Timestamp,
     /// When it reached a terminal phase.
     pub ended_at: Option<Timestamp>,
-    /// The tasks that have started, in order. Since format 11.
+    /// The tasks that have started, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tasks: Vec<TaskRun>,
-    /// Failing nodes go first, and `already_unhealthy` does not apply. Since format 13.
+    /// Failing nodes go first, and `already_unhealthy` does not apply.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub failing_first: bool,
-    /// It watches the nodes that it has not changed. Since format 15.
+    /// It watches the nodes that it has not changed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub watches_peers: bool,
 }
@@ -200,7 +200,6 @@ pub enum NotReady {
     TaskFailed {
         reason: String,
     },
-    /// Since format 15.
     TooFewHealthy(Shortfall),
 }
 
@@ -235,7 +234,7 @@ pub enum HaltReason {
     /// Every node was skipped or removed. Format 1 stores this as an abort.
     #[serde(rename = "NobodyLeft")]
     NoNodesLeft,
-    /// The gate `peers` found these symptoms on nodes that were unchanged. This and the next two are since format 15.
+    /// The gate `peers` found these symptoms on nodes that were unchanged.
     PeersFailed {
         symptoms: Vec<(NodeId, Symptom)>,
     },
@@ -278,10 +277,10 @@ pub struct NodeProgress {
     /// Sent by the node's agent, separately from its responses to orders.
     #[serde(default)]
     pub notes: Notes,
-    /// Set if the app was failing on this node before the rollout changed it. Since format 13.
+    /// Set if the app was failing on this node before the rollout changed it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing: Option<Failing>,
-    /// What began on this node during the rollout, while it was unchanged. This and the next are since format 15.
+    /// What began on this node during the rollout, while it was unchanged.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub harms: Vec<Harm>,
     /// The node had failed when it was ordered to roll back.
@@ -296,10 +295,10 @@ pub struct Notes {
     pub measured: Option<Measured>,
     /// Processes that still run old code.
     pub old_code: Vec<String>,
-    /// Findings that do not fail the node. Since format 12.
+    /// Findings that do not fail the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<Finding>,
-    /// What the gates judged the node by. Since format 13.
+    /// What the gates judged the node by.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed: Option<Observed>,
 }

@@ -1,4 +1,4 @@
-//! The replacement of the cluster's CA: its steps and its commands. Since format 12.
+//! The replacement of the cluster's CA: its steps and its commands.
 
 use super::node::Certificate;
 use super::sealed::SealedItems;

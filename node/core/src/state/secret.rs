@@ -17,7 +17,7 @@ pub struct SecretVersion {
     /// That key, sealed for each voter and each node of the app.
     pub keys: BTreeMap<NodeId, Vec<u8>>,
     pub set_at: Timestamp,
-    /// Nodes that once had a key. Since format 12.
+    /// Nodes that once had a key.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub former_readers: BTreeSet<NodeId>,
 }

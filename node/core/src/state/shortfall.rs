@@ -1,4 +1,4 @@
-//! Why `health.min_healthy` rules out stopping an instance. Since format 15.
+//! Why `health.min_healthy` rules out stopping an instance.
 
 use crate::ids::NodeId;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,4 @@
-//! A lasting share of failed requests. The state keeps it so that it is reported once, whichever node leads. Since
-//! format 14.
+//! A lasting share of failed requests. The state keeps it so that it is reported once, whichever node leads.
 
 use crate::ids::{NodeId, RolloutId};
 use jiff::{SignedDuration, Timestamp};

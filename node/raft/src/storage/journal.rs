@@ -1,7 +1,7 @@
 //! The state file's journal. It holds append-only batches, and makes each durable by writing a single block, where a
 //! redb transaction would write about seven pages. Its size is fixed, so a sync never writes file system metadata.
 //!
-//! A downgrade must work even after a crash, so a cluster uses no journal before format 11. While one is in use, the
+//! A downgrade must work even after a crash, so a host that may go back to 0.1.0 uses no journal. While one is in use, the
 //! database is flagged, and a daemon that does not know the journal refuses it.
 //!
 //! Invariants: a record is valid only under the key stored in the state file, and only at the offset where it was

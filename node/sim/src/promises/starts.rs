@@ -20,7 +20,7 @@ fn is_same(one: &AppSpec, other: &AppSpec) -> bool {
     one == other || *one == AppSpec { secrets: one.secrets.clone(), ..other.clone() }
 }
 
-/// Whether five keys that format 13 gives other defaults are now set to their earlier values, and nothing else differs.
+/// Whether five keys whose defaults changed with 0.4.0 are now set to their earlier values, and nothing else differs.
 fn keeps_old_defaults(before: &AppSpec, after: &AppSpec) -> bool {
     let mut expected = before.clone();
     expected.upgrade.explicit = after.upgrade.explicit;

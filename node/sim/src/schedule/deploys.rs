@@ -1,4 +1,4 @@
-//! Draws the circumstances of planned rollouts from format 12 on: a changed spec, a verdict that changes, an unhealthy
+//! Draws the circumstances of planned rollouts: a changed spec, a verdict that changes, an unhealthy
 //! or dead host, and a freeze. Each needs a plan and a fault at the right moment, which random faults rarely produce.
 
 use super::entry::{ScheduleEntry, draw_host, seconds};

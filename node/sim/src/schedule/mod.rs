@@ -134,7 +134,7 @@ fn operator_orders(random: &mut Random, shape: &Shape, faults_end_at: Duration) 
     entries
 }
 
-/// From format 11 on, many plans also change the settings. Some change only the settings, restart the app, or roll
+/// Makes many plans also change the settings. Some change only the settings, restart the app, or roll
 /// back.
 fn change_settings(seed: u64, shape: &Shape, entries: &mut Vec<ScheduleEntry>) {
     let mut random = Random::new(seed, "settings");
@@ -164,7 +164,7 @@ fn change_settings(seed: u64, shape: &Shape, entries: &mut Vec<ScheduleEntry>) {
     entries.extend(applied);
 }
 
-/// In some clusters of format 11 or later, an app is removed and later recreated with the same name.
+/// In some clusters, an app is removed and later recreated with the same name.
 fn removals(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntry> {
     let mut random = Random::new(seed, "removals");
     let random = &mut random;
@@ -185,7 +185,7 @@ fn removals(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEn
     entries
 }
 
-/// In some clusters of format 11 or later, hosts are drained, often while rollouts continue without them.
+/// In some clusters, hosts are drained, often while rollouts continue without them.
 fn drains(seed: u64, shape: &Shape, faults_end_at: Duration) -> Vec<ScheduleEntry> {
     let mut random = Random::new(seed, "drains");
     let random = &mut random;

@@ -47,7 +47,7 @@ pub(super) fn awaited_orders(state: &ClusterState) -> Vec<OperatorOrder> {
     orders
 }
 
-/// From format 13 on, every `deploy` and half of the other plans are made as `deploy`, `app restart` and `rollback` make
+/// Drafts a plan. Every `deploy` and half of the other plans are made as `deploy`, `app restart` and `rollback` make
 /// them: they leave out the `dead` hosts, and sometimes one more. Such a deploy retries a quarantined release.
 pub(super) fn draft_for(
     state: &ClusterState,

@@ -55,7 +55,7 @@ fn hosts<'s>(state: &'s ClusterState, app: &'s App) -> impl Iterator<Item = &'s 
     app.instances.keys().filter_map(|node| state.present(*node).ok())
 }
 
-/// Without a quorum or format 14 no failure is recorded, but a survey still shows it.
+/// Without a quorum no failure is recorded, but a survey still shows it.
 pub(super) fn failure_note(
     state: &ClusterState,
     app: &App,

@@ -35,7 +35,6 @@
   register: relupd_shown
   changed_when: false
 
-# This fails on clusters below format 11, where rollouts do not change settings.
 - name: Check for changed settings
   ansible.builtin.command:
     argv: "{{ relupd_ctl + ['app', 'diff', relupd_app] }}"

@@ -182,7 +182,7 @@ impl ClusterState {
         DONE
     }
 
-    /// Since format 11, names are case-insensitive, as in DNS.
+    /// Refuses a name that another node has. From format 11 on, names are case-insensitive, as in DNS.
     fn refuse_taken(&self, name: &str, by: Option<NodeId>) -> Result<(), Rejection> {
         let is_one = |other: &str| match self.format.has(Change::AnyCase) {
             true => other.eq_ignore_ascii_case(name),

@@ -1,4 +1,4 @@
-//! Records what happens to the nodes that a rollout has not changed. Since format 15.
+//! Records what happens to the nodes that a rollout has not changed.
 
 use super::DONE;
 use crate::ids::{NodeId, RolloutId};

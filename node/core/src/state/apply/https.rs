@@ -1,4 +1,4 @@
-//! Applies changes to an app's certificates. Since format 13.
+//! Applies changes to an app's certificates.
 
 use super::about::About;
 use super::{Context, DONE};

@@ -1,4 +1,4 @@
-//! Assigns node identities in an app's Erlang cluster. Since format 11.
+//! Assigns node identities in an app's Erlang cluster.
 
 use super::DONE;
 use crate::ids::{AppName, NodeId};

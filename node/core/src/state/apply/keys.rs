@@ -1,4 +1,4 @@
-//! Applies the commands that replace keys and certificates. Since format 12.
+//! Applies the commands that replace keys and certificates.
 
 use super::about::About;
 use super::{Context, DONE};

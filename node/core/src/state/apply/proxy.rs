@@ -1,4 +1,4 @@
-//! Keeps apps from sharing a domain or a port, and applies maintenance. Since format 13.
+//! Keeps apps from sharing a domain or a port, and applies maintenance.
 
 use super::about::About;
 use super::settings::settings_of;

@@ -1,4 +1,4 @@
-//! Lets an app's unhealthy instances be replaced one at a time. Since format 14.
+//! Lets an app's unhealthy instances be replaced one at a time.
 
 use super::{Context, DONE};
 use crate::ids::{AppName, NodeId};
@@ -56,7 +56,6 @@ impl ClusterState {
         DONE
     }
 
-    /// Since format 15.
     pub(super) fn claim_stuck_replacement(
         &mut self,
         context: Context<'_>,

@@ -1,4 +1,4 @@
-//! Stores the settings that apps run with, and the revisions that they can roll back to. Since format 11.
+//! Stores the settings that apps run with, and the revisions that they can roll back to.
 
 use super::Context;
 use crate::driver::Observation;
