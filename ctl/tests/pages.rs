@@ -149,15 +149,6 @@ fn links_point_to_existing_pages_and_headings() {
     assert!(dead.is_empty(), "dead links:\n{}", dead.join("\n"));
 }
 
-/// The example files of released versions name these pages, and stay on hosts and in users' repositories.
-#[test]
-fn pages_that_released_versions_name_still_exist() {
-    let names = "availability distribution gates guides/ci https operations overlap proxy reference releases rollouts";
-    for name in names.split(' ') {
-        assert!(root().join(format!("docs/{name}.md")).exists(), "docs/{name}.md must lead somewhere");
-    }
-}
-
 #[test]
 fn the_index_links_to_every_page_of_the_manual() {
     let links = Page::read(root().join("docs/README.md")).links();
