@@ -11,7 +11,10 @@ fail() {
 
 version=$(deploy/install/version.sh)
 [ -e .git ] || fail "BUILD_ON needs a git clone of relupd"
-changes=$(git -c user.name=relupd -c user.email=relupd@relupd.invalid stash create)
+# Without this, git stash fails on a file that was saved unchanged.
+git update-index -q --refresh >/dev/null || true
+changes=$(git -c user.name=relupd -c user.email=relupd@relupd.invalid stash create) ||
+    fail "cannot read the uncommitted changes; commit them, and try again"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 trap 'exit 130' HUP INT TERM

@@ -63,7 +63,9 @@ for toolchain in "$HOME/.rustup/toolchains/$channel"-*; do
     [ ! -d "$toolchain" ] || mount --bind -o ro "$toolchain" root/rust
 done
 
-chroot root env -u TMPDIR HOME=/root PATH=/rust/bin:/root/.cargo/bin:/usr/bin:/bin LC_ALL=C.UTF-8 \
+# The server's own settings for Rust name files outside the build root. Those for proxies and mirrors still apply.
+unset TMPDIR CARGO_HOME CARGO_TARGET_DIR RUSTC_WRAPPER RUSTFLAGS RUSTUP_HOME RUSTUP_TOOLCHAIN
+chroot root env HOME=/root PATH=/rust/bin:/root/.cargo/bin:/usr/bin:/bin LC_ALL=C.UTF-8 \
     CARGO_BUILD_JOBS="$1" sh -ec '
     if ! command -v cargo >/dev/null; then
         curl --proto =https --silent --show-error --fail --output /tmp/rustup.sh https://sh.rustup.rs
