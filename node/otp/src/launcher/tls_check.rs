@@ -255,3 +255,22 @@ fn cause(HelperOutput { status, printed, errors }: &HelperOutput) -> String {
     let line = lines().find(|line| line.contains("terminat")).or_else(|| lines().next_back());
     line.unwrap_or("a VM exited without any output").chars().take(MAX_REASON_CHARACTERS).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::MetadataExt as _;
+
+    #[test]
+    fn only_the_user_can_reach_the_file_with_a_vms_key() {
+        let directory = tempfile::tempdir().unwrap();
+        let (tree, boot) = (PathBuf::from("/tree"), PathBuf::from("/boot"));
+        let args = TlsCheckArgs { with_plain: false, tree, erts: "16".to_owned(), boot, code_path: Vec::new() };
+        let runtime = Runtime { args: &args, directory: directory.path(), epmd: None };
+        runtime.with_tls(&args.boot, "ok.", &(NAMES[0], b"key".to_vec())).unwrap();
+
+        let [home] = Vec::from_iter(fs::read_dir(directory.path()).unwrap().flatten()).try_into().unwrap();
+        assert_eq!(home.metadata().unwrap().mode() & 0o777, 0o700);
+        assert_eq!(fs::read(home.path().join("peers")).unwrap(), b"key");
+    }
+}
