@@ -9,7 +9,6 @@ use super::trials;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
-use relupd_core::format::Format;
 use relupd_core::gates::{Activity, History, Judgement, Monitor, Part, Rates, Sample, Subject};
 use relupd_core::ids::RolloutId;
 use relupd_core::samples::{release, version};
@@ -156,7 +155,7 @@ impl Player<'_> {
         random: &mut SmallRng,
     ) -> anyhow::Result<Outcome> {
         let spec = spec::parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n{}", case.spec))?;
-        let subject = Subject::new(RolloutId(1), case.upgrade().map(release), &spec, Format::NEWEST);
+        let subject = Subject::new(RolloutId(1), case.upgrade().map(release), &spec);
         let subject = Arc::new(Subject { is_hot: method == Method::Hot, ..subject });
         let [from, to] = case.upgrade().map(|version| &self.signals[version]);
         let sessions = case.sessions.filter(|_| method == Method::Hot);

@@ -5,7 +5,6 @@ use chaos_tests::verdicts::{RecordedSuite, RecordedUpgrade};
 use chaos_tests::zoo::release::{ExpectedMethod, ZooRelease};
 use relupd_analysis::{Changes, Inspection, verdict_on};
 use relupd_core::checks::verdict::{failed_check, under_policy};
-use relupd_core::format::Format;
 use relupd_core::spec;
 use relupd_release::Digest;
 use relupd_release::verdict::UpgradeVerdict;

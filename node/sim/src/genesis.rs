@@ -85,7 +85,7 @@ fn draw_format(seed: u64, is_clustered: bool) -> Format {
     let mut random = Random::new(seed, "format");
     match random.below(10) {
         0..8 => Format::NEWEST,
-        9 if !is_clustered => pick(&mut random, &Format::RETIRED),
+        8 if !is_clustered => pick(&mut random, &Format::RETIRED),
         _ => Format::OLDEST_LIVE,
     }
 }

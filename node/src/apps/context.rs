@@ -259,18 +259,16 @@ impl HostContext {
         let instance = state.apps.get(&spec.name).and_then(|app| app.instances.get(&self.cluster.me()));
         let (changed, differs) =
             watch::channel(instance.map(|instance| instance.differs.clone()).unwrap_or_default());
-        if local.has_numbers {
-            tasks.spawn_restarting(&named("changed checks"), Arc::clone(&local), |local| {
-                may_return(follow_checks(local))
-            });
-            tasks.spawn_restarting(
-                &named("variables"),
-                (local, Arc::downgrade(&driver), changed, self.troubles.clone()),
-                |(local, driver, changed, problems)| {
-                    may_return(watch_variables(local, driver, changed, problems))
-                },
-            );
-        }
+        tasks.spawn_restarting(&named("changed checks"), Arc::clone(&local), |local| {
+            may_return(follow_checks(local))
+        });
+        tasks.spawn_restarting(
+            &named("variables"),
+            (local, Arc::downgrade(&driver), changed, self.troubles.clone()),
+            |(local, driver, changed, problems)| {
+                may_return(watch_variables(local, driver, changed, problems))
+            },
+        );
         Ok(OpenedApp { driver, health, differs, activity, judgement, rejoin })
     }
 

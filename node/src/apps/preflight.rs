@@ -14,7 +14,6 @@ use relupd_core::ids::{PlanId, SettingsId};
 use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
-use relupd_core::state::purpose::Purpose;
 use relupd_core::{Message, message};
 use relupd_host::driver::backend::{FinishedChecks, NextStart, PlannedTransition};
 use relupd_host::driver::checks::host_setup;

@@ -7,7 +7,6 @@ use crate::config::Settings;
 use jiff::Timestamp;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
-use relupd_core::state::command::Command;
 use relupd_core::state::node::NodeRecord;
 use relupd_core::{Message, message};
 use relupd_net::identity::Validity;

@@ -392,19 +392,30 @@ fn every_error_passes_on_the_hints_of_its_source() {
 
 /// The mentions of a format in which no daemon manages apps: by a constant, by a literal, or in words.
 fn retired_formats(code: &str) -> Vec<&str> {
-    let mention = r"Format::(?:FIRST|OF_0_[0-6])\b|\bFormat\((\d+)\)|\b[Ff]ormats?[ _](?:\n\s*//[/!]? )?(\d+)\b";
+    let mention =
+        r"Format::(?:FIRST|OF_0_[0-6])\b|\bFormat\((\d+)\)|\b[Ff]ormats?[ _](?:\n\s*//[/!]? )?(\d+)\b";
     let is_retired = |found: &regex::Captures<'_>| {
         let number = found.get(1).or(found.get(2));
         number.is_none_or(|number| Format(number.as_str().parse().unwrap()) < Format::OLDEST_LIVE)
     };
-    Regex::new(mention).unwrap().captures_iter(code).filter(is_retired).map(|found| found.get_match().as_str()).collect()
+    Regex::new(mention)
+        .unwrap()
+        .captures_iter(code)
+        .filter(is_retired)
+        .map(|found| found.get_match().as_str())
+        .collect()
 }
 
 /// Everything else runs only in a live format, so it needs no rule of an older one.
 #[test]
 fn only_the_state_names_a_retired_format() {
     let mut files = Vec::new();
-    for folder in PRODUCT.map(|package| format!("{package}/src")).iter().map(String::as_str).chain(TEST_TOOLS.iter().copied()) {
+    for folder in PRODUCT
+        .map(|package| format!("{package}/src"))
+        .iter()
+        .map(String::as_str)
+        .chain(TEST_TOOLS.iter().copied())
+    {
         rust_files(&workspace().join(folder), &mut files);
     }
     let state = workspace().join("node/core/src/state");

@@ -10,7 +10,7 @@ use super::ufw;
 use crate::artifacts::Binaries;
 use crate::calls::{Call, History, Recorder};
 use crate::ctl::{Ctl, StatusJson};
-use crate::{variables, wait};
+use crate::wait;
 use anyhow::{Context as _, ensure};
 use futures::future::try_join_all;
 use std::collections::BTreeMap;

@@ -3,12 +3,11 @@
 use super::container_hosts::ContainerHosts;
 use super::host::ContainerHost;
 use super::network::{APP_PORT, PORT, PUBLIC_PORT};
-use super::variables;
 use crate::artifacts::Samples;
 use crate::cluster::APP;
 use crate::ctl::RolloutJson;
 use crate::witness::AppInfo;
-use crate::{http, wait};
+use crate::{http, variables, wait};
 use anyhow::{Context as _, ensure};
 use relupd_sys::clock::monotonic;
 use std::fs;

@@ -96,7 +96,7 @@ pub(super) async fn crash(hosts: &ContainerHosts, show: Show) -> anyhow::Result<
 /// A host keeps every release that its VM has run, so the disks are measured both before and after a restart.
 async fn fill(hosts: &ContainerHosts, samples: &Samples, show: Show) -> anyhow::Result<[Figure; 2]> {
     checks::wait_until_serving(hosts, "0.1.0").await?;
-    let spec = install::spec("auto", install::SHORT_INTERVAL, crate::hosts::rig::variables::ENVIRONMENT);
+    let spec = install::spec("auto", install::SHORT_INTERVAL, crate::variables::ENVIRONMENT);
     let (spec, _) = spec.split_once("[upgrade]").unwrap_or_default();
     hosts
         .apply(&format!(

@@ -6,7 +6,6 @@ use super::core::{Core, INTERRUPT_GRACE, REDECIDE_EVERY, Scheduled, Snapshot};
 use super::ledger::LedgerEntry;
 use super::outcome::{Ended, FollowUp};
 use crate::clock::Monotonic;
-use crate::state::ClusterState;
 
 /// The work of one app's agent, and its current task.
 #[derive(Debug)]

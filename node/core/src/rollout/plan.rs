@@ -315,7 +315,7 @@ fn step_to(state: &ClusterState, app: &App, node: NodeId, target: &Target<'_>) -
     let from = comes_from(state, app, instance);
     let is_there = instance.settled.as_ref().is_some_and(|settled| settled.is_of(&target.release.id))
         && from.as_ref().is_some_and(|from| from.is_of(&target.release.id));
-    let changes = changes(state, app, instance, from.as_ref(), target);
+    let changes = changes(app, instance, from.as_ref(), target);
     let restart = Situation::of_restart(app, from.as_ref().map(|from| from.settings), &target.spec);
     let (mut situation, because) = match (&from, changes) {
         // The policy applies to new code, and not to new settings.
@@ -364,7 +364,6 @@ fn step(app: &App, node: NodeId, from: Option<RevisionId>, method: Method, becau
 
 /// Why the node needs a step even if it has the target version, or needs a restart to change versions.
 fn changes(
-    state: &ClusterState,
     app: &App,
     instance: &Instance,
     from: Option<&RevisionId>,
@@ -487,7 +486,7 @@ fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duratio
     let target = Target { release, settings, renews_settings: false, spec: app.spec_with(settings) };
     let heard = |node: &NodeId| silence.get(node).is_some_and(|silent| *silent < UNREACHABLE_AFTER);
     app.instances.iter().find_map(|(node, instance)| {
-        if !heard(node) || !observed_without_order(instance) || waits_for_health(state, app, instance) {
+        if !heard(node) || !observed_without_order(instance) || waits_for_health(app, instance) {
             return None;
         }
         missed(state, app, *node)?;
@@ -511,9 +510,9 @@ fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duratio
     })
 }
 
-/// A running app catches up once it is healthy or known to be failing: the missed revision may be its fix. Damage is
+/// Whether a catch-up has to wait. A running app catches up once it is healthy or known to be failing: the missed revision may be its fix. Damage is
 /// repaired first, because the catch-up would be refused.
-fn waits_for_health(state: &ClusterState, app: &App, instance: &Instance) -> bool {
+fn waits_for_health(app: &App, instance: &Instance) -> bool {
     let Some(seen) = instance.observed.as_ref().filter(|seen| seen.running != Running::Down) else {
         return false;
     };

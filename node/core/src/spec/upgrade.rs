@@ -1,6 +1,6 @@
 //! `[upgrade]`: how a rollout proceeds.
 
-use super::gates::{GateAction, Gates, Signal};
+use super::gates::{GateAction, Gates};
 use super::listen::Overlap;
 use super::window::Window;
 use crate::checks::{CheckName, CheckPolicy};

@@ -5,7 +5,6 @@ use super::placement::next;
 use super::settings::{complete, draft, start};
 use super::world::{Misbehaviour, World, app, node, spec, version};
 use relupd_core::agent::action::Effect;
-use relupd_core::format::Format;
 use relupd_core::rollout::plan::{self, Goal};
 use relupd_core::state::command::Command;
 use relupd_core::state::node::Drain;

@@ -1,7 +1,6 @@
 //! Freezes, and the queues of webhooks.
 
 use super::world::{World, app, node, spec};
-use relupd_core::format::Format;
 use relupd_core::notify::message::WebhookMessage;
 use relupd_core::notify::progress::DeliveryProgress;
 use relupd_core::state::alert::Alert;

@@ -1,10 +1,8 @@
 //! The addresses of hosts, and the alert about their VMs' connections.
 
-use super::world::{World, app, node, spec};
+use super::world::{World, node, spec};
 use relupd_core::format::Format;
-use relupd_core::notify::alerts::{self, HostReport, InstanceReport};
 use relupd_core::state::ClusterState;
-use relupd_core::state::alert::Alert;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::HostAddresses;
 

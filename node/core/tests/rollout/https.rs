@@ -2,7 +2,6 @@
 
 use super::world::{World, app, parse};
 use jiff::{SignedDuration, Timestamp};
-use relupd_core::format::Format;
 use relupd_core::https::{self, Duty, schedule};
 use relupd_core::ids::CommandId;
 use relupd_core::notify::alerts;

@@ -2,14 +2,12 @@
 
 use super::world::{World, app, node, observation, spec, version};
 use jiff::{SignedDuration, Timestamp};
-use relupd_core::format::Format;
-use relupd_core::ids::{Digest, Generation, RolloutId};
-use relupd_core::state::command::{Command, Report, RolloutNotes};
-use relupd_core::state::finding::{Finding, NewCrash, Observed};
+use relupd_core::ids::{Digest, RolloutId};
+use relupd_core::state::command::{Command, RolloutNotes};
+use relupd_core::state::finding::Observed;
 use relupd_core::state::late_crash::RepeatedCrash;
-use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::{Commit, Origin};
-use relupd_core::state::rollout::{Failure, Notes};
+use relupd_core::state::rollout::Notes;
 use relupd_core::state::webhook::{Topic, WebhookSettings};
 use relupd_core::{samples, words};
 use std::collections::BTreeSet;

@@ -3,8 +3,7 @@
 use super::applying::instance;
 use super::settings::{complete, draft, raise_format, start};
 use super::world::{
-    AppSpec, FORMAT_1, Misbehaviour, Unreachable, World, admission, app, node, observation, revision, spec,
-    version,
+    AppSpec, FORMAT_1, Misbehaviour, World, admission, app, node, observation, revision, spec, version,
 };
 use relupd_core::agent::action::{Action, Attempt, Effect, RootPolicy};
 use relupd_core::agent::core::{Core, Snapshot};

@@ -1,7 +1,6 @@
 //! Plans that bring their own spec, and secrets that are set before their app.
 
 use super::world::{Misbehaviour, World, node, release, spec, version};
-use relupd_core::format::Format;
 use relupd_core::ids::PlanId;
 use relupd_core::rollout::plan::{self, Draft, Goal};
 use relupd_core::spec::{AppSpec, MethodPolicy};

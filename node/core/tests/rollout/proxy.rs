@@ -2,7 +2,6 @@
 
 use super::settings::{complete, draft};
 use super::world::{AppSpec, World, app, parse, spec, version};
-use relupd_core::format::Format;
 use relupd_core::ids::PlanId;
 use relupd_core::rollout::plan::{self, Draft, Goal};
 use relupd_core::state::Outcome;

@@ -2,7 +2,6 @@
 
 use super::world::{World, app, node, spec};
 use jiff::SignedDuration;
-use relupd_core::format::Format;
 use relupd_core::ids::{Digest, RaftId};
 use relupd_core::state::Outcome;
 use relupd_core::state::command::Command;

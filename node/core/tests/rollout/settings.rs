@@ -10,7 +10,6 @@ use relupd_core::format::{FactOrText, Format};
 use relupd_core::ids::{NodeId, RolloutId, SettingsId};
 use relupd_core::rollout::plan::{self, Draft, Goal};
 use relupd_core::spec::{Listen, ListenBy, Overlap};
-use relupd_core::state::app::Removal;
 use relupd_core::state::command::{Applied, Command};
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::RevisionId;

@@ -2,7 +2,6 @@
 
 use super::world::{World, app, node, spec, version};
 use jiff::{SignedDuration, Timestamp};
-use relupd_core::format::Format;
 use relupd_core::site::{HostHistory, PERIOD, ProcessUsage, Responses, SiteSurvey};
 use relupd_core::state::command::Command;
 use relupd_core::state::late_crash::RepeatedCrash;

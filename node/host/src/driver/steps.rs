@@ -8,7 +8,6 @@
 //! nothing to stop. A hot upgrade keeps the VM and its environment, which then count as the new settings.
 
 use super::backend::{Installer, Overlap, Process, SettingsSource, SettingsStore};
-use crate::settings::pointers::Pointers;
 use crate::settings::start::StartSettings;
 use jiff::Timestamp;
 use relupd_core::agent::action::RootPolicy;

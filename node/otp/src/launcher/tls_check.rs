@@ -265,7 +265,8 @@ mod tests {
     fn only_the_user_can_reach_the_file_with_a_vms_key() {
         let directory = tempfile::tempdir().unwrap();
         let (tree, boot) = (PathBuf::from("/tree"), PathBuf::from("/boot"));
-        let args = TlsCheckArgs { with_plain: false, tree, erts: "16".to_owned(), boot, code_path: Vec::new() };
+        let args =
+            TlsCheckArgs { with_plain: false, tree, erts: "16".to_owned(), boot, code_path: Vec::new() };
         let runtime = Runtime { args: &args, directory: directory.path(), epmd: None };
         runtime.with_tls(&args.boot, "ok.", &(NAMES[0], b"key".to_vec())).unwrap();
 

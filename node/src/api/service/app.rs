@@ -2,7 +2,7 @@
 
 use super::{certificates, logs, queries};
 use crate::api::context::{Answers, ApiContext, Rpc};
-use crate::api::error::{forbidden, internal, invalid, not_found};
+use crate::api::error::{forbidden, internal, invalid};
 use crate::api::{access, published, resolve, view};
 use crate::cluster::{Sealed, SecretKeeper};
 use relupd_core::ids::AppName;

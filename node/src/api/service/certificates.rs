@@ -11,7 +11,6 @@ use relupd_core::state::actor::Actor;
 use relupd_core::state::app::App;
 use relupd_core::state::command::Command;
 use relupd_core::state::https::{Chain, HttpsChange};
-use relupd_core::state::rejection::Rejection;
 use relupd_core::{Message, ensure, message};
 use relupd_proto::api::v1;
 use relupd_sys::clock::wall;

@@ -1,7 +1,7 @@
 //! Nodes, the apps on them, and upgrades of relupd itself.
 
 use super::quorum::{can_hand_over, has_successor};
-use super::{Observed, node_name, optional, settings, time};
+use super::{Observed, node_name, optional, time};
 use crate::preflight::NoAnswer;
 use crate::upgrade::{DaemonReport, InstallPhase, Progress};
 use relupd_core::driver::{Condition, Observation, Revision, Running};
@@ -184,7 +184,7 @@ fn instance(
         condition: condition.to_owned(),
         condition_detail: condition_detail.to_owned(),
         assignment: instance.assignment.as_ref().map(assignment).unwrap_or_default(),
-        settings: running.map(|running| settings::number(state, running.settings)).unwrap_or_default(),
+        settings: running.map(|running| running.settings.to_string()).unwrap_or_default(),
         differs: instance.differs.iter().cloned().collect(),
         trouble: seen.trouble(state, node, app).unwrap_or_default().to_owned(),
         drained,

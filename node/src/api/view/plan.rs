@@ -99,7 +99,7 @@ pub(crate) fn plan(
         bake: policy.and_then(|policy| policy.bake.try_into().ok()),
         canary_bake: policy.and_then(|policy| policy.canary_bake?.try_into().ok()),
         goal: settings::goal(plan).into(),
-        settings: settings::number(state, plan.to.settings),
+        settings: plan.to.settings.to_string(),
         leaving: node_names(state, &plan.leaving),
         passed_over: passed_over.unwrap_or_default(),
         tasks: if plan.runs_tasks { app.map(task_names).unwrap_or_default() } else { Vec::new() },

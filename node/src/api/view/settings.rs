@@ -3,14 +3,13 @@
 
 use super::{node_name, node_names, optional, time};
 use relupd_core::format::FactOrText;
-use relupd_core::ids::SettingsId;
 use relupd_core::spec::{AppSpec, to_toml};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, HistoryEntry};
 use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Because, Plan, PlanStep};
-use relupd_core::{Message, message, words};
+use relupd_core::words;
 use relupd_proto::api::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -49,8 +49,7 @@ after_start = ["/bin/sh", "-c", "{note}", "in"]
 pub(crate) async fn give_secret(hosts: &ContainerHosts, show: Show) -> anyhow::Result<()> {
     let ctl = hosts.ctl(0)?;
     set_secret(hosts, APP, OLD).await?;
-    let environment =
-        format!("{}\nTOKEN = \"{{{{secret.TOKEN}}}}\"", crate::hosts::rig::variables::ENVIRONMENT);
+    let environment = format!("{}\nTOKEN = \"{{{{secret.TOKEN}}}}\"", crate::variables::ENVIRONMENT);
     hosts.apply(&install::spec("auto", install::SHORT_INTERVAL, &environment)).await?;
     completed(&ctl.carry_out(&ctl.plan_settings(APP).await?).await?)?;
     check_secret(hosts, APP, OLD).await?;

@@ -114,7 +114,7 @@ fn a_prometheus_check_fails_on_consecutive_values_and_never_without_one() {
 #[test]
 fn a_bake_waits_briefly_for_a_vm_that_has_not_reported_since_the_load() {
     let mut node = settled();
-    let subject = Subject::new(RolloutId(1), [release("1"), release("2")], &spec(), Format::NEWEST);
+    let subject = Subject::new(RolloutId(1), [release("1"), release("2")], &spec());
     node.monitor.switch(
         Activity::Trial(Arc::new(Subject { longest_wait: Duration::from_secs(150), ..subject })),
         node.now,

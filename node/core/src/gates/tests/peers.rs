@@ -11,7 +11,7 @@ use crate::words::Names as _;
 use std::collections::BTreeSet;
 
 fn exposed(part: Part) -> Activity {
-    let subject = Subject::new(RolloutId(1), [release("1"), release("2")], &spec(), Format::NEWEST);
+    let subject = Subject::new(RolloutId(1), [release("1"), release("2")], &spec());
     Activity::Exposed(Arc::new(subject), part)
 }
 

@@ -3,7 +3,7 @@
 use super::Context;
 use crate::driver::Observation;
 use crate::format::{FactOrText, Format};
-use crate::ids::{ReleaseVersion, RolloutId, SettingsId};
+use crate::ids::{RolloutId, SettingsId};
 use crate::state::ClusterState;
 use crate::state::app::{App, HistoryEntry, HostVariables, Instance};
 use crate::state::migrate::rules::Change;
@@ -11,7 +11,7 @@ use crate::state::purpose::Purpose;
 use crate::state::release::RevisionId;
 use crate::state::rollout::{Because, Plan};
 use jiff::{SignedDuration, Timestamp};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The number of revisions to keep as rollback targets.

@@ -1,6 +1,6 @@
 use super::{BAKE, Case, ROLLOUT, at, healthy};
 use crate::agent::action::{Action, Attempt};
-use crate::agent::decide::{Input, activity, decide};
+use crate::agent::decide::{activity, decide};
 use crate::agent::ledger::TrialProgress;
 use crate::gates::{Activity, Judgement};
 use crate::ids::RolloutId;
