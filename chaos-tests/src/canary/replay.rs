@@ -12,7 +12,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use relupd_core::gates::{Activity, History, Judgement, Monitor, Part, Rates, Sample, Subject};
 use relupd_core::ids::RolloutId;
 use relupd_core::samples::{release, version};
-use relupd_core::state::finding::Finding;
+use relupd_core::state::rollout::finding::Finding;
 use relupd_core::{spec, words};
 use relupd_sys::clock::Monotonic;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Formats the cluster's CA and its rotation.
 
 use crate::output::fields;
-use relupd_core::state::https::KEYS;
+use relupd_core::state::app::https::KEYS;
 use relupd_core::{Message, message};
 use relupd_proto::api::v1;
 

@@ -2,7 +2,7 @@
 //! versions write, so it never changes, even if today's message does. New facts get a typed field instead.
 
 use crate::format::FactOrText;
-use crate::state::failure::{Cause, Failure};
+use crate::state::rollout::failure::{Cause, Failure};
 
 /// Marks the error of an installation whose `upgrade.after_load` failed. The VM writes it, the state quotes it, and daemons
 /// of every version plan by it. It is the key's name, so the words around it may change.

@@ -15,9 +15,9 @@ use crate::spec::{
 use crate::state::app::{App, Assignment, Order};
 use crate::state::command::Admission;
 use crate::state::node::{Certificate, TokenRecord};
-use crate::state::purpose::Purpose;
 use crate::state::release::Attachments;
 use crate::state::release::{ReleaseId, ReleaseRecord, RevisionId};
+use crate::state::rollout::purpose::Purpose;
 use crate::state::rollout::{
     AbortMode, Elapsed, Exemptions, Failure, HaltReason, NodeProgress, Notes, Phase, Plan, PlanStep, Rollout,
     Stage, Step, Turn,

@@ -7,13 +7,13 @@ use jiff::Timestamp;
 use relupd_core::ids::{AppName, Digest, NodeId};
 use relupd_core::spec::DistributionMode;
 use relupd_core::state::ClusterState;
+use relupd_core::state::app::https::{Chain, HttpsChange, SealedKey};
+use relupd_core::state::app::incident::{Incident, VmSession};
+use relupd_core::state::app::late_crash::RepeatedCrash;
+use relupd_core::state::authority::rotation::KeyCommand;
 use relupd_core::state::command::Command;
-use relupd_core::state::https::{Chain, HttpsChange, SealedKey};
-use relupd_core::state::incident::{Incident, VmSession};
-use relupd_core::state::late_crash::RepeatedCrash;
 use relupd_core::state::node::{Certificate, HostAddresses, OperatorRecord, Role};
 use relupd_core::state::release::Attachment;
-use relupd_core::state::rotation::KeyCommand;
 use relupd_core::state::webhook::WebhookSettings;
 use std::collections::BTreeSet;
 

@@ -6,7 +6,7 @@ use relupd_core::gates::{Activity, Stability};
 use relupd_core::ids::AppName;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
-use relupd_core::state::harm::Harm;
+use relupd_core::state::rollout::harm::Harm;
 use relupd_host::service::Service;
 use relupd_host::service::exits::Crash;
 use relupd_sys::clock::monotonic;

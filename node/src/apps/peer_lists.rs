@@ -5,7 +5,7 @@ use super::settings::NodeSettings;
 use relupd_core::ids::AppName;
 use relupd_core::slots::Slot;
 use relupd_core::state::ClusterState;
-use relupd_core::state::rotation::Rotation;
+use relupd_core::state::authority::rotation::Rotation;
 use relupd_core::{AnyError, chain};
 use relupd_net::identity::identity_number;
 use relupd_otp::driver::ErlangDriver;

@@ -15,8 +15,8 @@ use relupd_core::replacement::{
 };
 use relupd_core::state::actor::Actor;
 use relupd_core::state::app::App;
+use relupd_core::state::app::incident::Incident;
 use relupd_core::state::command::Command;
-use relupd_core::state::incident::Incident;
 use relupd_core::stuck::BlockedProcess;
 use relupd_core::words::Names as _;
 use relupd_core::{Message, chain, message};

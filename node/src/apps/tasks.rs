@@ -8,7 +8,7 @@ use relupd_core::ids::{AppName, CommandId, ReleaseVersion};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
 use relupd_core::state::rollout::Rollout;
-use relupd_core::state::task::{Printed, TaskEnd, TaskReport, TaskRun};
+use relupd_core::state::rollout::task::{Printed, TaskEnd, TaskReport, TaskRun};
 use relupd_core::{AnyError, causes, chain};
 use relupd_host::launcher::task::TaskSnapshot;
 use relupd_host::settings::start::StartSettings;

@@ -3,7 +3,7 @@
 use jiff::SignedDuration;
 use relupd_core::AnyError;
 use relupd_core::ids::{ClusterId, NodeId};
-use relupd_core::state::app_cluster::AppCredentials;
+use relupd_core::state::app::cluster::AppCredentials;
 use relupd_net::identity::{AppAuthority, CertificateAuthority, Serial, identity_number, random};
 use relupd_otp::launcher::tls_check::Member;
 use relupd_sys::clock::wall;

@@ -3,8 +3,8 @@
 use relupd_core::ids::{AppName, NodeId, RaftId, SettingsId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
-use relupd_core::state::app_cluster::AppCredentials;
-use relupd_core::state::https::{KEYS, KeyId, SealedKey};
+use relupd_core::state::app::cluster::AppCredentials;
+use relupd_core::state::app::https::{KEYS, KeyId, SealedKey};
 use relupd_core::state::secret::{SealedFor, SecretVersion};
 use relupd_core::{Message, causes, ensure, message};
 use relupd_net::identity::{CredentialSecrets, Keyring, SealError, SealingPublic, SealingSecret, random};

@@ -4,11 +4,11 @@ use super::Cluster;
 use relupd_core::ids::NodeId;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
-use relupd_core::state::app_cluster::{AppCluster, AppCredentials};
+use relupd_core::state::app::cluster::{AppCluster, AppCredentials};
+use relupd_core::state::authority::rotation::{NewAppAuthority, NewAuthority, RotationStep};
 use relupd_core::state::command::Command;
 use relupd_core::state::node::Certificate;
 use relupd_core::state::rejection::Rejection;
-use relupd_core::state::rotation::{NewAppAuthority, NewAuthority, RotationStep};
 use relupd_net::identity::{
     AppAuthority, AuthorityError, CertificateAuthority, InvalidPeer, Keyring, OperatorName, PeerIdentity,
     Role, SealError, SealingPublic, SealingSecret, Serial, pem, random,

@@ -18,9 +18,9 @@ use relupd_core::gates::{
 use relupd_core::ids::AppName;
 use relupd_core::spec::{GateAction, PrometheusCheck};
 use relupd_core::state::actor::Actor;
+use relupd_core::state::app::late_crash::RepeatedCrash;
 use relupd_core::state::command::Command;
-use relupd_core::state::harm::Harm;
-use relupd_core::state::late_crash::RepeatedCrash;
+use relupd_core::state::rollout::harm::Harm;
 use relupd_net::membership::GossipView;
 use relupd_net::peers::Peers;
 use relupd_otp::queries::app_vm::AppVm;

@@ -5,7 +5,7 @@ use crate::http_client;
 use relupd_core::chain;
 use relupd_core::gates::{Narrowed, evaluate};
 use relupd_core::spec::{NodeVariables, PrometheusCheck};
-use relupd_core::state::finding::QueryResult;
+use relupd_core::state::rollout::finding::QueryResult;
 use reqwest::Client;
 use std::time::Duration;
 

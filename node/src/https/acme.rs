@@ -12,7 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use relupd_core::https::schedule::Advice;
 use relupd_core::message::escaped;
-use relupd_core::state::https::Chain;
+use relupd_core::state::app::https::Chain;
 use relupd_core::words::is_display_control;
 use relupd_core::{Message, message};
 use relupd_sys::clock::monotonic;

@@ -3,7 +3,7 @@
 use super::blocks;
 use super::chain::{self, timestamp};
 use jiff::Timestamp;
-use relupd_core::state::https::Chain;
+use relupd_core::state::app::https::Chain;
 use relupd_core::{Message, ensure, message};
 use relupd_net::identity::pem::encode_block;
 use rustls::RootCertStore;

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use relupd_core::https;
 use relupd_core::ids::AppName;
 use relupd_core::state::ClusterState;
-use relupd_core::state::https::{HttpsChange, Request};
+use relupd_core::state::app::https::{HttpsChange, Request};
 use relupd_sys::clock::wall;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use super::blocks;
 use jiff::{SignedDuration, Timestamp};
-use relupd_core::state::https::Chain;
+use relupd_core::state::app::https::Chain;
 use relupd_net::transport::provider;
 use rustls::RootCertStore;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;

@@ -69,7 +69,7 @@ impl OpenedCertificates {
 mod tests {
     use super::*;
     use relupd_core::samples;
-    use relupd_core::state::https::{Chain, SiteCertificate};
+    use relupd_core::state::app::https::{Chain, SiteCertificate};
     use relupd_core::state::rollout::Phase;
     use relupd_net::identity::SealingSecret;
     use std::collections::BTreeSet;

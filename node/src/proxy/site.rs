@@ -2,7 +2,7 @@
 
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::spec::Proxy;
-use relupd_core::state::https::KeyId;
+use relupd_core::state::app::https::KeyId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

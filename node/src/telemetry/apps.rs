@@ -6,7 +6,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use relupd_core::gates::{Judgement, LATENCY_BUCKETS, Sample};
 use relupd_core::ids::AppName;
-use relupd_core::state::finding::Finding;
+use relupd_core::state::rollout::finding::Finding;
 use std::collections::BTreeMap;
 use tokio::sync::watch;
 

@@ -5,7 +5,7 @@ use crate::connection::shell_word;
 use crate::hosts::facts::Firewall;
 use relupd_core::failover::peer_ports;
 use relupd_core::spec::AppSpec;
-use relupd_core::state::app_cluster::FIRST_PORT;
+use relupd_core::state::app::cluster::FIRST_PORT;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;

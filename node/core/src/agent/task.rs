@@ -4,7 +4,7 @@
 use crate::ids::{AppName, CommandId, NodeId};
 use crate::state::ClusterState;
 use crate::state::rollout::Phase;
-use crate::state::task::TaskEnd;
+use crate::state::rollout::task::TaskEnd;
 use serde::{Deserialize, Serialize};
 
 /// What the host can find of a task.

@@ -1,7 +1,7 @@
 //! Preflight checks: the results that a node finds before it acts, and the results that a plan predicts.
 
 use crate::checks::{CheckId, CheckName};
-use crate::state::purpose::Purpose;
+use crate::state::rollout::purpose::Purpose;
 use relupd_release::verdict::Reason;
 use serde::{Deserialize, Serialize};
 

@@ -5,7 +5,7 @@ use super::sample::Rates;
 use super::signature::{Cause, Signature};
 use super::statistics::chance;
 use super::trial::{AT_THE_LOAD, BRIEF_OUTAGE, Occurrences, Trial, meanwhile};
-use crate::state::finding::{Caveat, NewCrash};
+use crate::state::rollout::finding::{Caveat, NewCrash};
 use std::cmp::Reverse;
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use super::sample::{HANG, Rates};
 use super::trial::Trial;
 use crate::ids::RolloutId;
 use crate::spec::{GateAction, Signal};
-use crate::state::finding::{Finding, Observed, Outage, QueryResult, Requests};
+use crate::state::rollout::finding::{Finding, Observed, Outage, QueryResult, Requests};
 use std::time::Duration;
 
 /// One bug often has several signatures, and the state keeps the warnings of every node.

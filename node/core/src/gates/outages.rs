@@ -4,7 +4,7 @@ use super::sample::{HANG, Rates};
 use super::statistics::chance;
 use super::trial::{FailingPeriod, Trial};
 use crate::spec::Signal;
-use crate::state::finding::{Measure, Outage, WorseRate};
+use crate::state::rollout::finding::{Measure, Outage, WorseRate};
 use std::time::Duration;
 
 /// The least number of failed requests, and the greatest probability of chance.

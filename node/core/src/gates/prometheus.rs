@@ -3,7 +3,7 @@
 use super::narrowing::Narrowed;
 use crate::message;
 use crate::spec::{GateAction, PrometheusCheck, Threshold};
-use crate::state::finding::QueryResult;
+use crate::state::rollout::finding::QueryResult;
 use serde::Deserialize;
 use std::mem::discriminant;
 

@@ -4,7 +4,7 @@ use super::sample::{LATENCY_BUCKETS, Rates};
 use super::statistics::chance;
 use super::trial::{Trial, meanwhile};
 use crate::spec::Signal;
-use crate::state::finding::{Measure, WorseRate};
+use crate::state::rollout::finding::{Measure, WorseRate};
 use std::time::Duration;
 
 /// The least number of events, and the greatest probability of chance against both references together.

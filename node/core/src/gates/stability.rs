@@ -4,7 +4,7 @@ use super::activity::{Activity, Part};
 use crate::clock::Monotonic;
 use crate::ids::RolloutId;
 use crate::instance::Exit;
-use crate::state::harm::{Excuse, Harm, Symptom};
+use crate::state::rollout::harm::{Excuse, Harm, Symptom};
 use std::time::Duration;
 
 /// An instance is stable once it has neither exited nor failed its checks for this long. What an earlier rollout did

@@ -4,7 +4,7 @@ use super::activity::Subject;
 use super::history::{Baseline, PeerBaseline, entry};
 use super::sample::{Rates, Sample};
 use super::signature::Signature;
-use crate::state::finding::QueryResult;
+use crate::state::rollout::finding::QueryResult;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use super::sample::Crashes;
 use super::signature::{Cause, Signature};
 use crate::ids::ReleaseVersion;
-use crate::state::site::SOON_AFTER_DEPLOY;
+use crate::state::app::site::SOON_AFTER_DEPLOY;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;

@@ -4,7 +4,7 @@ pub mod schedule;
 
 use crate::spec::{Acme, Proxy, is_wildcard};
 use crate::state::app::App;
-use crate::state::https::{Https, Issued, Request, SiteCertificate};
+use crate::state::app::https::{Https, Issued, Request, SiteCertificate};
 use jiff::Timestamp;
 
 /// A single failure is often transient, so webhooks hear of a domain only after this many.

@@ -1,7 +1,7 @@
 //! When to renew a certificate, and when to try again after a failure.
 
 use crate::ids::Digest;
-use crate::state::https::{Chain, Issued, OrderFailure, Renewal};
+use crate::state::app::https::{Chain, Issued, OrderFailure, Renewal};
 use jiff::{SignedDuration, Timestamp};
 use std::ops::Range;
 
@@ -83,7 +83,7 @@ pub fn failure(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::https::SiteCertificate;
+    use crate::state::app::https::SiteCertificate;
 
     const START: Timestamp = Timestamp::UNIX_EPOCH;
 

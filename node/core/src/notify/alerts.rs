@@ -6,9 +6,9 @@ use crate::ids::{AppName, NodeId};
 use crate::instance::GRACE;
 use crate::serving::{ProxyState, Service};
 use crate::state::ClusterState;
-use crate::state::alert::Alert;
 use crate::state::app::App;
 use crate::state::node::NodeRecord;
+use crate::state::webhook::alert::Alert;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 

@@ -2,8 +2,8 @@
 
 use super::alerts::Problems;
 use crate::state::ClusterState;
-use crate::state::alert::{Alert, AlertStart};
 use crate::state::command::Command;
+use crate::state::webhook::alert::{Alert, AlertStart};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 

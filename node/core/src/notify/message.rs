@@ -4,7 +4,7 @@ use crate::checks::CheckName;
 use crate::format::FactOrText;
 use crate::state::ClusterState;
 use crate::state::event::{Event, EventDetail};
-use crate::state::purpose::Purpose;
+use crate::state::rollout::purpose::Purpose;
 use crate::state::rollout::{Phase, Refusal, Rollout};
 use crate::state::webhook::{Topic, Webhook};
 use crate::words::{self, Names as _};

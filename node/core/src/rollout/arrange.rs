@@ -6,8 +6,8 @@ use crate::spec::Unreachable;
 use crate::state::ClusterState;
 use crate::state::app::App;
 use crate::state::rejection::Rejection;
+use crate::state::rollout::kind::RolloutKind;
 use crate::state::rollout::{LeftOut, Plan};
-use crate::state::rollout_kind::RolloutKind;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

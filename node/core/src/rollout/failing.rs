@@ -7,9 +7,9 @@ use crate::format::FactOrText;
 use crate::ids::NodeId;
 use crate::instance::GRACE;
 use crate::spec::{AlreadyUnhealthy, Promote};
+use crate::state::app::failing::Failing;
 use crate::state::app::{Instance, Order};
 use crate::state::command::Decision;
-use crate::state::failing::Failing;
 use crate::state::rollout::{HaltReason, LeftOut, NodeProgress, Stage, Step};
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! The gate `peers`: halts a rollout that harms the nodes which it has not changed.
 
 use super::assessment::{Assessment, UNREACHABLE_AFTER, View};
+use crate::state::app::failing::Failing;
 use crate::state::command::Decision;
-use crate::state::failing::Failing;
 use crate::state::rollout::HaltReason;
 use std::time::Duration;
 

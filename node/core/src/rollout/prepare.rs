@@ -9,7 +9,7 @@ use crate::ids::NodeId;
 use crate::spec::{AlreadyUnhealthy, MethodPolicy, Unreachable};
 use crate::state::app::Order;
 use crate::state::command::Decision;
-use crate::state::purpose::Purpose;
+use crate::state::rollout::purpose::Purpose;
 use crate::state::rollout::{LeftOut, NodeProgress, NotReady, Refusal, Step};
 use std::time::Duration;
 

@@ -5,10 +5,10 @@ use super::failing;
 use crate::driver::Method;
 use crate::ids::NodeId;
 use crate::state::app::Order;
+use crate::state::app::failing::Failing;
+use crate::state::app::shortfall::Shortfall;
 use crate::state::command::Decision;
-use crate::state::failing::Failing;
 use crate::state::rollout::{HaltReason, NotReady, Refusal, Step};
-use crate::state::shortfall::Shortfall;
 
 /// Refuses a rollout that could never restart its healthy instances, while nothing has changed yet.
 pub(super) fn refuse(view: &View<'_>) -> Option<Refusal> {

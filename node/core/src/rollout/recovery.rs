@@ -5,9 +5,9 @@ use super::assessment::{View, Waiting};
 use crate::driver::{Method, RollbackStrategy};
 use crate::ids::NodeId;
 use crate::state::app::App;
-use crate::state::finding::Finding;
+use crate::state::app::shortfall::Shortfall;
+use crate::state::rollout::finding::Finding;
 use crate::state::rollout::{Failure, HaltReason, NodeProgress, Rollout, Step, Turn};
-use crate::state::shortfall::Shortfall;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

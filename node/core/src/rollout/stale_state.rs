@@ -8,7 +8,7 @@ use crate::ids::{AppName, Digest, NodeId, RolloutId};
 use crate::spec::AFTER_START;
 use crate::spec::gates::Signal;
 use crate::state::ClusterState;
-use crate::state::finding::Finding;
+use crate::state::rollout::finding::Finding;
 use crate::state::rollout::{Cause, Failure, HaltReason, Phase, Rollout};
 
 /// The node whose failure suggests stale state, once the rollout has ended. `None` if another rollout has already shown
@@ -96,8 +96,8 @@ fn suggests_stale_state(method: Method, failure: &Failure) -> bool {
 mod tests {
     use super::*;
     use crate::samples::{boot, cluster_with, node, progress, revision, rollout};
-    use crate::state::failing::Failing;
-    use crate::state::finding::{Measure, NewCrash, QueryResult, WorseRate};
+    use crate::state::app::failing::Failing;
+    use crate::state::rollout::finding::{Measure, NewCrash, QueryResult, WorseRate};
     use crate::state::rollout::{Accident, Step};
     use std::sync::Arc;
     use std::time::Duration;

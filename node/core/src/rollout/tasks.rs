@@ -5,8 +5,8 @@ use super::{forward, quorum};
 use crate::ids::NodeId;
 use crate::spec::{IfUnknown, Task};
 use crate::state::command::Decision;
+use crate::state::rollout::task::{TaskEnd, TaskRun};
 use crate::state::rollout::{NotReady, Rollout, Step};
-use crate::state::task::{TaskEnd, TaskRun};
 
 impl Rollout {
     /// The first task that is not done yet.
@@ -110,7 +110,7 @@ mod tests {
     use crate::samples::{cluster_with, node, rollout};
     use crate::spec::Programs;
     use crate::state::rollout::Phase;
-    use crate::state::task::{Output, TaskOrder};
+    use crate::state::rollout::task::{Output, TaskOrder};
     use jiff::Timestamp;
     use std::collections::BTreeMap;
     use std::sync::Arc;

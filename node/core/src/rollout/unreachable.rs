@@ -3,7 +3,7 @@
 use super::assessment::{UNREACHABLE_AFTER, View};
 use crate::spec::Unreachable;
 use crate::state::rollout::Phase;
-use crate::state::rollout_kind::RolloutKind;
+use crate::state::rollout::kind::RolloutKind;
 use std::time::Duration;
 
 /// Longer than a restart of a daemon.

@@ -5,9 +5,9 @@ use super::responses::Tally;
 use crate::ids::{NodeId, RolloutId};
 use crate::state::ClusterState;
 use crate::state::app::App;
+use crate::state::app::site::{SOON_AFTER_DEPLOY, SiteFailure};
 use crate::state::command::Command;
-use crate::state::rollout_kind::RolloutKind;
-use crate::state::site::{SOON_AFTER_DEPLOY, SiteFailure};
+use crate::state::rollout::kind::RolloutKind;
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,34 +2,34 @@
 //! proposal, because only the check at apply time is authoritative.
 
 use super::actor::Actor;
-use super::alert::{Alert, AlertStart};
 use super::app::{Order, Removal};
-use super::app_cluster::AppCredentials;
-use super::delivery::{Delivery, WebhookSettings};
-use super::failing::Failing;
-use super::harm::Harm;
-use super::https::HttpsChange;
-use super::incident::{Incident, VmSession};
-use super::late_crash::RepeatedCrash;
 use super::node::{
     Certificate, Drain, HostAddresses, LabelChanges, Membership, NodeRecord, OperatorRecord, TokenRecord,
 };
-use super::purpose::Purpose;
 use super::release::{Attachment, ReleaseId, ReleaseRecord, RevisionId};
 use super::rollout::{
     AbortMode, Elapsed, Exemptions, Failure, HaltReason, LeftOut, Notes, PlanStep, Proposal, Refusal, Stage,
     TriedStrategy, UnresolvedNode,
 };
-use super::rotation::KeyCommand;
 use super::secret::SealedFor;
-use super::site::SiteFailure;
-use super::task::TaskReport;
 use crate::driver::{Check, Method, Observation, Revision, RollbackStrategy};
 use crate::format::{FactOrText, Format};
 use crate::ids::{
     AppName, BootNonce, CommandId, Digest, Generation, NodeId, PlanId, RaftId, RolloutId, TokenId,
 };
 use crate::spec::AppSpec;
+use crate::state::app::cluster::AppCredentials;
+use crate::state::app::failing::Failing;
+use crate::state::app::https::HttpsChange;
+use crate::state::app::incident::{Incident, VmSession};
+use crate::state::app::late_crash::RepeatedCrash;
+use crate::state::app::site::SiteFailure;
+use crate::state::authority::rotation::KeyCommand;
+use crate::state::rollout::harm::Harm;
+use crate::state::rollout::purpose::Purpose;
+use crate::state::rollout::task::TaskReport;
+use crate::state::webhook::alert::{Alert, AlertStart};
+use crate::state::webhook::delivery::{Delivery, WebhookSettings};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,12 +4,12 @@
 //! conversions that could each miss a field. Compatibility therefore depends on the serde attributes of these types.
 
 use super::ClusterState;
-use super::alert::Alert;
 use super::command::{Command, Entry};
 use super::rejection::Rejection;
 use crate::format::{DecodeError, Format};
 use crate::ids::{CommandId, Digest};
 use crate::state::migrate::rules::Change;
+use crate::state::webhook::alert::Alert;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

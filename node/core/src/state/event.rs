@@ -1,23 +1,23 @@
 //! The events that `relupctl events` shows, and the causes of node failures. No decision depends on events.
 
 use super::actor::Actor;
-use super::alert::{Alert, AlertStart};
 use super::app::Order;
 use super::command::{Report, TurnLoss};
-use super::failure::Failure;
-use super::https::HttpsEvent;
-use super::incident::{Incident, VmSession};
-use super::late_crash::RepeatedCrash;
 use super::node::LabelChanges;
 use super::release::ReleaseId;
 use super::rollout::{AbortMode, HaltReason, LeftOut, Phase, Stage};
-use super::rotation::RotationStep;
-use super::site::SiteFailure;
-use super::task::TaskEnd;
 use crate::driver::{Method, RollbackStrategy};
 use crate::format::{FactOrText, Format};
 use crate::ids::{AppName, NodeId, ReleaseVersion, RolloutId, TokenId};
+use crate::state::app::https::HttpsEvent;
+use crate::state::app::incident::{Incident, VmSession};
+use crate::state::app::late_crash::RepeatedCrash;
+use crate::state::app::site::SiteFailure;
+use crate::state::authority::rotation::RotationStep;
 use crate::state::release::Commit;
+use crate::state::rollout::failure::Failure;
+use crate::state::rollout::task::TaskEnd;
+use crate::state::webhook::alert::{Alert, AlertStart};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;

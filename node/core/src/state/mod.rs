@@ -2,48 +2,21 @@
 //! the state and the entry. `node/tests/daemon/architecture.rs` checks that it has no side effects.
 
 pub mod actor;
-pub mod alert;
 pub mod app;
-pub mod app_cluster;
 mod apply;
 pub mod authority;
-pub mod availability;
 pub mod command;
-mod credentials;
-mod delivery;
-pub mod duties;
 mod encoding;
 pub mod event;
-pub mod failing;
-pub mod failure;
-pub mod finding;
-pub mod harm;
-mod harmed_nodes;
-pub mod https;
-pub mod incident;
 pub mod invariants;
-pub mod key_access;
-pub mod late_crash;
 mod legality;
-mod limited_keys;
 mod migrate;
 pub mod node;
-mod plan;
 pub mod proposer;
-pub mod purpose;
-mod rebuilds;
 pub mod rejection;
 pub mod release;
 pub mod rollout;
-pub mod rollout_kind;
-pub mod rotation;
-mod rotation_progress;
-pub mod sealed;
 pub mod secret;
-mod secret_access;
-pub mod shortfall;
-pub mod site;
-pub mod task;
 pub mod webhook;
 
 use crate::format::{FactOrText, Format};
@@ -90,7 +63,7 @@ pub struct ClusterState {
     pub webhooks: BTreeMap<String, Arc<webhook::Webhook>>,
     /// Empty without webhooks.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub alerts: Arc<BTreeSet<alert::Alert>>,
+    pub alerts: Arc<BTreeSet<webhook::alert::Alert>>,
     /// The newest plans.
     pub plans: BTreeMap<PlanId, Arc<Plan>>,
     /// Running rollouts, and the newest ended ones.

@@ -2,8 +2,8 @@
 
 use super::actor::Actor;
 use super::command::{Command, Entry};
-use super::rotation::KeyCommand;
 use crate::ids::NodeId;
+use crate::state::authority::rotation::KeyCommand;
 use crate::{Message, bail};
 
 /// Who may propose a command.

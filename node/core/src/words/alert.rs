@@ -2,7 +2,7 @@
 
 use super::names::Names;
 use crate::message::escaped;
-use crate::state::alert::{Alert, AlertStart, Topic};
+use crate::state::webhook::alert::{Alert, AlertStart, Topic};
 
 /// Describes an alert that has begun. An event of an old release has no `start`.
 pub(super) fn raised(alert: &Alert, start: Option<&AlertStart>, names: &dyn Names) -> String {

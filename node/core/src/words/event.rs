@@ -7,15 +7,15 @@ use super::rollout::{halt_reason, left_out};
 use crate::driver::RollbackStrategy;
 use crate::message::escaped;
 use crate::state::app::Order;
+use crate::state::app::https::HttpsEvent;
+use crate::state::app::incident::{Incident, VmSession};
+use crate::state::app::late_crash::RepeatedCrash;
+use crate::state::authority::rotation::RotationStep;
 use crate::state::command::TurnLoss;
 use crate::state::event::{Answer, Ending, Event, EventDetail};
-use crate::state::https::HttpsEvent;
-use crate::state::incident::{Incident, VmSession};
-use crate::state::late_crash::RepeatedCrash;
 use crate::state::release::Commit;
+use crate::state::rollout::task::TaskEnd;
 use crate::state::rollout::{AbortMode, Stage};
-use crate::state::rotation::RotationStep;
-use crate::state::task::TaskEnd;
 
 /// The text of an event. Its app, node and rollout are displayed separately.
 #[must_use]

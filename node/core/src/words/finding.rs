@@ -3,7 +3,7 @@
 use super::names::whole_seconds;
 use crate::duration;
 use crate::spec::Signal;
-use crate::state::finding::{Caveat, Finding, Measure, NewCrash, Outage, QueryResult, WorseRate};
+use crate::state::rollout::finding::{Caveat, Finding, Measure, NewCrash, Outage, QueryResult, WorseRate};
 
 #[must_use]
 pub fn finding(finding: &Finding) -> String {

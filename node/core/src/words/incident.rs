@@ -5,9 +5,9 @@ use super::names::Names as _;
 use crate::driver::Method;
 use crate::ids::NodeId;
 use crate::state::ClusterState;
-use crate::state::failing::Failing;
+use crate::state::app::failing::Failing;
+use crate::state::rollout::kind::RolloutKind;
 use crate::state::rollout::{HaltReason, Phase, Rollout, Step};
-use crate::state::rollout_kind::RolloutKind;
 
 #[must_use]
 pub const fn failing(how: Failing) -> &'static str {

@@ -1,7 +1,7 @@
 //! Text for what the gates saw on a node.
 
 use super::names::whole_seconds;
-use crate::state::finding::{Observed, Requests};
+use crate::state::rollout::finding::{Observed, Requests};
 
 /// Follows the node's name: `was judged by 612 requests (0 failed) and 0 crashes in 30s`.
 #[must_use]

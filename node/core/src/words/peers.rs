@@ -5,11 +5,11 @@ use super::names::Names;
 use crate::ids::NodeId;
 use crate::message::escaped;
 use crate::state::ClusterState;
-use crate::state::finding::Finding;
-use crate::state::harm::{Excuse, Harm, Symptom};
+use crate::state::app::shortfall::Shortfall;
+use crate::state::rollout::finding::Finding;
+use crate::state::rollout::harm::{Excuse, Harm, Symptom};
+use crate::state::rollout::kind::RolloutKind;
 use crate::state::rollout::{Failure, HaltReason, Phase, Rollout};
-use crate::state::rollout_kind::RolloutKind;
-use crate::state::shortfall::Shortfall;
 
 /// The other symptoms are in the warnings of their nodes.
 const LISTED_SYMPTOMS: usize = 4;

@@ -8,11 +8,11 @@ use crate::message;
 use crate::rollout::Waiting;
 use crate::state::ClusterState;
 use crate::state::app::Order;
+use crate::state::app::shortfall::Shortfall;
 use crate::state::rollout::{
     Because, HaltReason, LeftOut, NotReady, Phase, Refusal, RelupBack, Rollout, Stuck, TriedStrategy,
     UnresolvedNode,
 };
-use crate::state::shortfall::Shortfall;
 use std::time::Duration;
 
 /// Describes what the rollout is waiting for, with the elapsed time and the time limit.

@@ -3,9 +3,9 @@
 use super::names::Names;
 use crate::state::ClusterState;
 use crate::state::app::App;
-use crate::state::failing::Failing;
-use crate::state::purpose::Purpose;
-use crate::state::site::SiteFailure;
+use crate::state::app::failing::Failing;
+use crate::state::app::site::SiteFailure;
+use crate::state::rollout::purpose::Purpose;
 use crate::{Message, message};
 
 /// The hint for a crash that a failed connection has caused.

@@ -5,8 +5,8 @@ use super::names::Names as _;
 use crate::ids::NodeId;
 use crate::rollout::stale_state::{failed_in_after_load, suspect};
 use crate::state::ClusterState;
+use crate::state::rollout::kind::RolloutKind;
 use crate::state::rollout::{Phase, Rollout};
-use crate::state::rollout_kind::RolloutKind;
 
 /// For a rollout whose failure suggests stale state: the node, the problem and the remedy.
 #[must_use]
@@ -58,7 +58,7 @@ mod tests {
     use crate::format::FactOrText;
     use crate::samples::{cluster_with, node, release, rollout, spec};
     use crate::state::Quarantine;
-    use crate::state::purpose::Purpose;
+    use crate::state::rollout::purpose::Purpose;
     use crate::state::rollout::{Cause, Failure, HaltReason, Proposal, Step};
     use std::sync::Arc;
 

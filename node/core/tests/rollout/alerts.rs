@@ -8,7 +8,7 @@ use relupd_core::format::Format;
 use relupd_core::notify::alerts::{self, HostReport, InstanceReport};
 use relupd_core::notify::debounce::Debounce;
 use relupd_core::serving::ProxyState;
-use relupd_core::state::alert::{Alert, Topic};
+use relupd_core::state::webhook::alert::{Alert, Topic};
 use relupd_core::words;
 use std::collections::BTreeMap;
 

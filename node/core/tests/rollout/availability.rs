@@ -3,8 +3,8 @@
 use super::world::{World, app, node, observation, spec};
 use jiff::{SignedDuration, Timestamp};
 use relupd_core::spec::AppSpec;
+use relupd_core::state::app::incident::Incident;
 use relupd_core::state::command::Command;
-use relupd_core::state::incident::Incident;
 
 pub fn report_health(world: &mut World, number: u64, is_healthy: bool) {
     let observation = observation(world.state.apps[&app()].instances[&node(number)].settled.as_ref());

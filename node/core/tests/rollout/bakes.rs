@@ -3,8 +3,8 @@
 use super::world::{AppSpec, World, app, node, spec};
 use relupd_core::format::FactOrText;
 use relupd_core::rollout::Waiting;
+use relupd_core::state::app::failing::Failing;
 use relupd_core::state::command::{Command, Report};
-use relupd_core::state::failing::Failing;
 use relupd_core::state::rollout::{LeftOut, NodeProgress, Rollout, Stage, Step};
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,8 +3,8 @@
 use super::world::{World, app, node, spec};
 use jiff::Timestamp;
 use relupd_core::ids::Digest;
+use relupd_core::state::app::incident::{Incident, VmSession};
 use relupd_core::state::command::Command;
-use relupd_core::state::incident::{Incident, VmSession};
 use relupd_core::state::node::{Certificate, KeyLimits, OperatorRecord, Role};
 use std::time::Duration;
 

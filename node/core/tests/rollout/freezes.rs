@@ -3,9 +3,9 @@
 use super::world::{World, app, node, spec};
 use relupd_core::notify::message::WebhookMessage;
 use relupd_core::notify::progress::DeliveryProgress;
-use relupd_core::state::alert::Alert;
 use relupd_core::state::command::{Applied, Command};
 use relupd_core::state::rejection::Rejection;
+use relupd_core::state::webhook::alert::Alert;
 use relupd_core::state::webhook::{Delivery, Topic, WebhookSettings};
 use relupd_core::words;
 

@@ -8,10 +8,10 @@ use relupd_core::notify::alerts;
 use relupd_core::samples::node;
 use relupd_core::state::Outcome;
 use relupd_core::state::actor::Actor;
-use relupd_core::state::alert::Alert;
+use relupd_core::state::app::https::{Chain, HttpsChange, KEYS, Request, SealedKey};
 use relupd_core::state::command::Command;
-use relupd_core::state::https::{Chain, HttpsChange, KEYS, Request, SealedKey};
 use relupd_core::state::rejection::Rejection;
+use relupd_core::state::webhook::alert::Alert;
 use std::collections::BTreeMap;
 
 const DOMAINS: [&str; 2] = ["a.example.com", "b.example.com"];

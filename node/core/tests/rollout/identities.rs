@@ -5,7 +5,7 @@ use jiff::{SignedDuration, Timestamp};
 use relupd_core::driver::Method;
 use relupd_core::samples;
 use relupd_core::spec::{AppSpec, DistributionMode, MethodPolicy};
-use relupd_core::state::app_cluster::{AppCluster, AppCredentials};
+use relupd_core::state::app::cluster::{AppCluster, AppCredentials};
 use relupd_core::state::command::Command;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::rollout::Phase;

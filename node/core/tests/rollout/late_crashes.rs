@@ -3,11 +3,11 @@
 use super::world::{World, app, node, observation, spec, version};
 use jiff::{SignedDuration, Timestamp};
 use relupd_core::ids::{Digest, RolloutId};
+use relupd_core::state::app::late_crash::RepeatedCrash;
 use relupd_core::state::command::{Command, RolloutNotes};
-use relupd_core::state::finding::Observed;
-use relupd_core::state::late_crash::RepeatedCrash;
 use relupd_core::state::release::{Commit, Origin};
 use relupd_core::state::rollout::Notes;
+use relupd_core::state::rollout::finding::Observed;
 use relupd_core::state::webhook::{Topic, WebhookSettings};
 use relupd_core::{samples, words};
 use std::collections::BTreeSet;

@@ -7,7 +7,7 @@ use relupd_core::driver::{Check, CheckResult, Method};
 use relupd_core::rollout::plan::Goal;
 use relupd_core::state::command::Command;
 use relupd_core::state::rejection::Rejection;
-use relupd_core::state::rollout_kind::RolloutKind;
+use relupd_core::state::rollout::kind::RolloutKind;
 
 #[test]
 fn a_new_package_is_checked_once_without_a_restart_and_is_no_rollback_target() {

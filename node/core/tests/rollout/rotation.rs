@@ -4,9 +4,9 @@ use super::world::{World, app, node, spec};
 use jiff::SignedDuration;
 use relupd_core::ids::{Digest, RaftId};
 use relupd_core::state::Outcome;
+use relupd_core::state::authority::rotation::{KeyCommand, NewAuthority, NextMove};
 use relupd_core::state::command::Command;
 use relupd_core::state::rejection::Rejection;
-use relupd_core::state::rotation::{KeyCommand, NewAuthority, NextMove};
 use std::collections::BTreeSet;
 
 fn apply(world: &mut World, command: KeyCommand) -> Outcome {

@@ -3,8 +3,8 @@
 use super::world::{World, app, node, spec, version};
 use jiff::{SignedDuration, Timestamp};
 use relupd_core::site::{HostHistory, PERIOD, ProcessUsage, Responses, SiteSurvey};
+use relupd_core::state::app::late_crash::RepeatedCrash;
 use relupd_core::state::command::Command;
-use relupd_core::state::late_crash::RepeatedCrash;
 use relupd_core::state::webhook::Topic;
 use relupd_core::words;
 

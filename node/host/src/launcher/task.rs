@@ -9,7 +9,7 @@ use crate::service::process::{self, Identity};
 use crate::settings::start::{Environment, HostSnapshot};
 use relupd_core::agent::task::Trace;
 use relupd_core::ids::{AppName, CommandId};
-use relupd_core::state::task::{Printed, TaskEnd};
+use relupd_core::state::rollout::task::{Printed, TaskEnd};
 use relupd_sys::durable;
 use rustix::io::FdFlags;
 use rustix::process::{Pid, Signal, kill_process_group};

@@ -4,7 +4,7 @@
 use super::certificate::{CertificateDigests, PeerIdentity, Serial};
 use relupd_core::ids::{Digest, NodeId};
 use relupd_core::state::ClusterState;
-use relupd_core::state::rotation::RotationStep;
+use relupd_core::state::authority::rotation::RotationStep;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

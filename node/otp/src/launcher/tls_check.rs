@@ -14,7 +14,7 @@ use crate::root::peer_list::{AppPeerList, PeerListEntry};
 use backon::{BlockingRetryable as _, ConstantBuilder};
 use relupd_core::message;
 use relupd_core::spec::DistributionMode;
-use relupd_core::state::app_cluster::AppCredentials;
+use relupd_core::state::app::cluster::AppCredentials;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::print;
 use socket2::{Domain, Socket, Type};

@@ -5,7 +5,7 @@ use super::release_root::ReleaseRoot;
 use crate::error::Result;
 use crate::vm::inspection::{boolean, map};
 use relupd_core::slots::Slot;
-use relupd_core::state::app_cluster::AppCredentials;
+use relupd_core::state::app::cluster::AppCredentials;
 use relupd_host::files::{AtPath as _, blocking, read_optional};
 use relupd_release::terms::{Term, external};
 use relupd_sys::durable;

@@ -8,9 +8,9 @@ use relupd_core::driver::{CheckResult, Condition, RollbackStrategy, Running};
 use relupd_core::rollout::Waiting;
 use relupd_core::route::Action;
 use relupd_core::state::app::Order;
+use relupd_core::state::authority::rotation::KeyCommand;
 use relupd_core::state::command::{Command, Decision, Report};
 use relupd_core::state::rollout::{AbortMode, Failure, HaltReason, Phase, Stage, Step};
-use relupd_core::state::rotation::KeyCommand;
 
 /// A type whose values have names from a fixed set.
 pub trait Named {

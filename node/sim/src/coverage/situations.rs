@@ -5,10 +5,10 @@ use relupd_core::driver::{Check, CheckResult};
 use relupd_core::format::FactOrText;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::spec::MethodPolicy;
+use relupd_core::state::app::failing::Failing;
 use relupd_core::state::command::{Applied, Command, Decision, Report};
-use relupd_core::state::failing::Failing;
-use relupd_core::state::purpose::Purpose;
 use relupd_core::state::rejection::Rejection;
+use relupd_core::state::rollout::purpose::Purpose;
 use relupd_core::state::rollout::{Because, Failure, LeftOut, NotReady, Rollout};
 use relupd_core::state::{ClusterState, Outcome};
 

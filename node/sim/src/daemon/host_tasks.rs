@@ -2,7 +2,7 @@
 
 use relupd_core::agent::task::Trace;
 use relupd_core::ids::{AppName, CommandId};
-use relupd_core::state::task::TaskEnd;
+use relupd_core::state::rollout::task::TaskEnd;
 use std::collections::BTreeMap;
 use std::time::Duration;
 

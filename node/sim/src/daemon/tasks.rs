@@ -7,7 +7,7 @@ use relupd_core::agent::task::{TaskStep, is_wanted, next, order};
 use relupd_core::ids::{AppName, CommandId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
-use relupd_core::state::task::{Printed, TaskEnd, TaskReport};
+use relupd_core::state::rollout::task::{Printed, TaskEnd, TaskReport};
 use relupd_sys::clock::Monotonic;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -14,11 +14,13 @@ use relupd_core::notify::schedule::{self, Due};
 use relupd_core::site::{RecentResponses, SiteSurvey, Tally};
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
-use relupd_core::state::app_cluster::AppCredentials;
+use relupd_core::state::app::cluster::AppCredentials;
+use relupd_core::state::authority::duties::Duty;
+use relupd_core::state::authority::rotation::{
+    KeyCommand, NewAppAuthority, NewAuthority, NextMove, RotationStep,
+};
 use relupd_core::state::command::Command;
-use relupd_core::state::duties::Duty;
 use relupd_core::state::node::Certificate;
-use relupd_core::state::rotation::{KeyCommand, NewAppAuthority, NewAuthority, NextMove, RotationStep};
 use relupd_core::state::secret::SealedFor;
 use relupd_core::state::webhook::Delivery;
 use relupd_raft::MemberStatus;

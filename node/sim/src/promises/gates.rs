@@ -5,7 +5,7 @@ use relupd_core::gates::{Activity, Part, Sample};
 use relupd_core::ids::ReleaseVersion;
 use relupd_core::spec::{GateAction, Signal};
 use relupd_core::state::command::Report;
-use relupd_core::state::purpose::Purpose;
+use relupd_core::state::rollout::purpose::Purpose;
 use relupd_core::state::rollout::{Failure, Rollout};
 use std::collections::BTreeSet;
 use std::time::Duration;

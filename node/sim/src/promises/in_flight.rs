@@ -316,7 +316,7 @@ mod tests {
     use relupd_core::ids::Generation;
     use relupd_core::samples;
     use relupd_core::spec::MinHealthy;
-    use relupd_core::state::failing::Failing;
+    use relupd_core::state::app::failing::Failing;
     use relupd_core::state::rollout::Phase;
     use std::sync::Arc;
 

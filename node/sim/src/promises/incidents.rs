@@ -6,7 +6,7 @@ use super::violation::{Violation, broken};
 use relupd_core::format::FactOrText;
 use relupd_core::spec::{AlreadyUnhealthy, Unreachable};
 use relupd_core::state::command::{Command, Decision};
-use relupd_core::state::purpose::Purpose;
+use relupd_core::state::rollout::purpose::Purpose;
 use relupd_core::state::rollout::{Because, HaltReason, LeftOut, NotReady, Rollout, Step};
 use relupd_core::state::{ClusterState, Outcome};
 

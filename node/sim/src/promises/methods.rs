@@ -7,7 +7,7 @@ use relupd_core::driver::{CheckResult, Method};
 use relupd_core::spec::MethodPolicy;
 use relupd_core::state::app::Order;
 use relupd_core::state::command::{Command, Report};
-use relupd_core::state::purpose::Purpose;
+use relupd_core::state::rollout::purpose::Purpose;
 use relupd_core::state::{ClusterState, Outcome};
 
 /// Checked for every accepted report: no node stays hot against a check, and none restarts against `method = "hot"`.

@@ -4,9 +4,9 @@
 use super::violation::{Violation, broken};
 use relupd_core::spec::{AppSpec, GateAction, Signal, UpgradePolicy};
 use relupd_core::state::command::{Applied, Command};
-use relupd_core::state::purpose::Purpose;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::rollout::Rollout;
+use relupd_core::state::rollout::purpose::Purpose;
 use relupd_core::state::{ClusterState, Outcome};
 
 /// The rollout that an entry with this outcome has started.

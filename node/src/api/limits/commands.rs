@@ -6,10 +6,10 @@ use relupd_core::ids::{AppName, Digest};
 use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
+use relupd_core::state::authority::rotation::KeyCommand;
 use relupd_core::state::command::Command;
 use relupd_core::state::release::{Attachment, ReleaseId, ReleaseRecord, RevisionId};
 use relupd_core::state::rollout::Proposal;
-use relupd_core::state::rotation::KeyCommand;
 
 impl LimitedKey<'_> {
     /// `state` is the whole state.

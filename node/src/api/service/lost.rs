@@ -6,8 +6,8 @@ use crate::releases::availability::Availability;
 use relupd_core::message;
 use relupd_core::rollout::plan::Draft;
 use relupd_core::state::ClusterState;
-use relupd_core::state::purpose::Purpose;
 use relupd_core::state::release::RevisionId;
+use relupd_core::state::rollout::purpose::Purpose;
 use tonic::Status;
 
 pub(super) async fn refuse_lost(

@@ -11,7 +11,7 @@ use relupd_core::rollout::plan::{self, Draft, Goal};
 use relupd_core::spec::{AppSpec, MethodPolicy};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
-use relupd_core::state::availability::planned_methods;
+use relupd_core::state::app::availability::planned_methods;
 use relupd_core::state::command::Applied;
 use relupd_core::state::node::Role;
 use relupd_core::state::rejection::Rejection;

@@ -4,7 +4,7 @@ use relupd_core::format::FactOrText;
 use relupd_core::state::app::Order;
 use relupd_core::state::event::{Answer, Event, EventDetail};
 use relupd_core::state::rollout::Stage;
-use relupd_core::state::task::TaskEnd;
+use relupd_core::state::rollout::task::TaskEnd;
 use relupd_proto::api::v1::Activity;
 
 pub(super) const fn of(event: &Event) -> Activity {

@@ -5,8 +5,8 @@ use jiff::Timestamp;
 use relupd_core::Message;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
-use relupd_core::state::finding::{Finding, Measure, Observed};
-use relupd_core::state::late_crash::CrashReport;
+use relupd_core::state::app::late_crash::CrashReport;
+use relupd_core::state::rollout::finding::{Finding, Measure, Observed};
 use relupd_core::state::rollout::{Failure, HaltReason, NodeProgress, Phase};
 use relupd_core::words;
 use relupd_proto::api::v1;
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
     use relupd_core::samples;
     use relupd_core::state::app::HistoryEntry;
-    use relupd_core::state::late_crash::RepeatedCrash;
+    use relupd_core::state::app::late_crash::RepeatedCrash;
     use relupd_core::state::rollout::Step;
 
     #[test]

@@ -7,7 +7,7 @@ use relupd_core::ids::{AppName, NodeId};
 use relupd_core::rollout::plan::{is_held_back, missed};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
-use relupd_core::state::failing::Failing;
+use relupd_core::state::app::failing::Failing;
 use relupd_core::state::node::Drain;
 use relupd_core::{Message, message, words};
 use std::collections::{BTreeMap, BTreeSet};

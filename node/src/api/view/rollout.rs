@@ -10,12 +10,12 @@ use relupd_core::ids::NodeId;
 use relupd_core::message::escaped;
 use relupd_core::spec::{AppSpec, root_on};
 use relupd_core::state::ClusterState;
+use relupd_core::state::app::incident::ForcedStop;
 use relupd_core::state::event::EventDetail;
-use relupd_core::state::incident::ForcedStop;
+use relupd_core::state::rollout::task::{TaskEnd, TaskRun};
 use relupd_core::state::rollout::{
     NodeProgress, Phase, PlanStep, Refusal, Rollout, Stage, Step, TriedStrategy, UnresolvedNode,
 };
-use relupd_core::state::task::{TaskEnd, TaskRun};
 use relupd_core::{Message, message, words};
 use relupd_host::launcher::task::log_of_task;
 use relupd_host::service::home;

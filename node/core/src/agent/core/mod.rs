@@ -19,7 +19,7 @@ use crate::spec::AppSpec;
 use crate::state::ClusterState;
 use crate::state::app::{App, Assignment, Instance};
 use crate::state::command::RolloutNotes;
-use crate::state::purpose::Purpose;
+use crate::state::rollout::purpose::Purpose;
 use crate::state::rollout::{Phase, Turn};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

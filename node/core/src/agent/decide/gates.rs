@@ -7,8 +7,8 @@ use crate::driver::{Liveness, Method};
 use crate::gates::{Activity, FIRST_JUDGEMENT_WITHIN, Judgement, Rejoin, Subject};
 use crate::spec::{DriverKind, GateAction};
 use crate::state::app::Order;
-use crate::state::purpose::Purpose;
 use crate::state::rollout::Failure;
+use crate::state::rollout::purpose::Purpose;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -10,13 +10,13 @@ use crate::health::{Health, Verdict};
 use crate::ids::{BootNonce, Generation, NodeId};
 use crate::instance::{GRACE, InstanceState};
 use crate::spec::{AppSpec, GateAction};
+use crate::state::app::failing::Failing;
+use crate::state::app::shortfall::Shortfall;
 use crate::state::app::{App, Assignment, Instance};
 use crate::state::command::{Report, RolloutNotes};
-use crate::state::failing::Failing;
-use crate::state::finding::{Finding, Observed};
 use crate::state::release::RevisionId;
+use crate::state::rollout::finding::{Finding, Observed};
 use crate::state::rollout::{Failure, Notes, Phase, Rollout, Step, Turn};
-use crate::state::shortfall::Shortfall;
 use std::collections::BTreeSet;
 use std::time::Duration;
 

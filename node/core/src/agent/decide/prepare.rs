@@ -7,8 +7,8 @@ use crate::checks::{CheckName, CheckPolicy};
 use crate::driver::{Check, CheckResult, Observation, Running};
 use crate::method::{Choice, Situation, choose, overlap_risk};
 use crate::spec::{AppSpec, MethodPolicy};
+use crate::state::app::failing::Failing;
 use crate::state::command::Report;
-use crate::state::failing::Failing;
 use crate::words;
 
 /// Places and checks the release. Loads no code and does not affect the running app.

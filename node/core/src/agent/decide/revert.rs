@@ -26,7 +26,7 @@ use crate::spec::{Orphan, Permanent};
 use crate::state::app::Order;
 use crate::state::command::{OrphanOutcome, Report};
 use crate::state::rollout::TriedStrategy;
-use crate::state::rollout_kind::RolloutKind;
+use crate::state::rollout::kind::RolloutKind;
 use crate::words;
 use std::time::Duration;
 

@@ -13,7 +13,7 @@ use crate::clock::Monotonic;
 use crate::ids::RolloutId;
 use crate::samples::{release, spec, version};
 use crate::spec::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
-use crate::state::finding::QueryResult;
+use crate::state::rollout::finding::QueryResult;
 use crate::words;
 use jiff::Timestamp;
 use relupd_release::function::FunctionId;

@@ -6,7 +6,7 @@ use crate::gates::{Activity, Monitor, ProxyTotals, Rates, Sample};
 use crate::samples::version;
 use crate::slots::Slot;
 use crate::spec::{Gates, Signal};
-use crate::state::finding::{Finding, Requests};
+use crate::state::rollout::finding::{Finding, Requests};
 use std::time::Duration;
 
 /// One second without telemetry.

@@ -2,32 +2,10 @@
 
 pub(super) mod about;
 mod apps;
-mod attachments;
-mod blame;
-mod catch_ups;
 mod cluster;
-mod decisions;
-mod drains;
-mod freezes;
-mod harms;
-mod https;
-mod identities;
-mod keys;
-mod labels;
-mod late_crashes;
-mod operators;
-mod placement;
-mod proposals;
-mod proxy;
 mod releases;
-mod replacements;
-mod reports;
 mod restore;
-mod rotation;
-mod secrets;
-mod settings;
-mod sites;
-mod tasks;
+mod rollouts;
 mod webhooks;
 
 use super::actor::Actor;
@@ -52,7 +30,7 @@ const EVENTS: usize = 1000;
 
 /// Who proposed the command, and when.
 #[derive(Clone, Copy, Debug)]
-struct Context<'a> {
+pub(super) struct Context<'a> {
     id: CommandId,
     actor: &'a Actor,
     at: Timestamp,

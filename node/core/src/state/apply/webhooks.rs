@@ -2,10 +2,10 @@
 
 use super::about::About;
 use super::{Context, DONE};
-use crate::state::alert::{Alert, AlertStart};
 use crate::state::event::{Event, EventDetail};
 use crate::state::migrate::rules::Change;
 use crate::state::rejection::Rejection;
+use crate::state::webhook::alert::{Alert, AlertStart};
 use crate::state::webhook::{Delivery, MAX_PENDING, MessageRange, Topic, Webhook, WebhookSettings};
 use crate::state::{ClusterState, Outcome};
 use std::collections::{BTreeSet, VecDeque};

@@ -3,12 +3,12 @@
 
 use super::app::{Assignment, Order};
 use super::command::Decision;
-use super::failing::Failing;
 use super::rejection::{Rejection, Superseded};
 use super::rollout::{HaltReason, NodeProgress, Phase, Rollout, Stage, Step, Turn};
 use crate::driver::Check;
 use crate::ids::{Generation, NodeId};
 use crate::spec::Permanent;
+use crate::state::app::failing::Failing;
 use std::sync::Arc;
 
 impl Phase {

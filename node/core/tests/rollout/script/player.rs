@@ -13,10 +13,10 @@ use relupd_core::rollout::reconciler::{Review, Timers};
 use relupd_core::spec::{self, AppSpec, ExplicitRefusals};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Applied, Command};
-use relupd_core::state::harm::{Harm, Symptom};
 use relupd_core::state::node::Drain;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::RevisionId;
+use relupd_core::state::rollout::harm::{Harm, Symptom};
 use relupd_core::state::rollout::{
     AbortMode, Exemptions, NodeProgress, Phase, Proposal, Rollout, Stage, Step,
 };

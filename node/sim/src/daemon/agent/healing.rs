@@ -13,7 +13,7 @@ use relupd_core::instance::{Exit, InstanceState};
 use relupd_core::replacement::{Replacement, ReplacementFacts, Replacer, is_replaceable};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
-use relupd_core::state::harm::Harm;
+use relupd_core::state::rollout::harm::Harm;
 use relupd_sys::clock::Monotonic;
 use std::time::Duration;
 

@@ -3,9 +3,9 @@
 use super::*;
 use relupd_core::gates::{Activity, Cause, Crashes, Rates, Sample, Signature, Subject};
 use relupd_core::spec::{GateAction, Gates, Signal};
-use relupd_core::state::finding::Finding;
-use relupd_core::state::purpose::Purpose;
 use relupd_core::state::rollout::Failure;
+use relupd_core::state::rollout::finding::Finding;
+use relupd_core::state::rollout::purpose::Purpose;
 
 fn sample(seconds: u64, kind: &str) -> Sample {
     let signature = Signature::new(kind, Cause::Code, Vec::new());

@@ -3,9 +3,9 @@
 use super::*;
 use relupd_core::format::FactOrText;
 use relupd_core::spec::Unreachable;
+use relupd_core::state::app::failing::Failing;
 use relupd_core::state::command::Decision;
-use relupd_core::state::failing::Failing;
-use relupd_core::state::purpose::Purpose;
+use relupd_core::state::rollout::purpose::Purpose;
 use relupd_core::state::rollout::{Failure, HaltReason, LeftOut, NotReady, Refusal};
 
 const DEAD: LeftOut = LeftOut::OutOfReach { silent_for: Duration::from_secs(20) };

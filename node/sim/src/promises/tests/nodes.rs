@@ -5,7 +5,7 @@ use relupd_core::agent::action::Attempt;
 use relupd_core::agent::work::{NextTask, Task};
 use relupd_core::driver::Purge;
 use relupd_core::format::FactOrText;
-use relupd_core::state::failing::Failing;
+use relupd_core::state::app::failing::Failing;
 use relupd_core::state::rollout::{Cause, Failure, NodeProgress};
 
 #[test]

@@ -2,8 +2,8 @@
 
 use super::*;
 use relupd_core::format::FactOrText;
-use relupd_core::state::failing::Failing;
-use relupd_core::state::purpose::Purpose;
+use relupd_core::state::app::failing::Failing;
+use relupd_core::state::rollout::purpose::Purpose;
 use relupd_core::state::rollout::{Because, Plan};
 
 #[test]

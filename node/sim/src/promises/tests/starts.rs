@@ -4,9 +4,9 @@ use super::*;
 use relupd_core::ids::PlanId;
 use relupd_core::spec::{AppSpec, MethodPolicy};
 use relupd_core::state::app::Freeze;
-use relupd_core::state::purpose::Purpose;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::rollout::Proposal;
+use relupd_core::state::rollout::purpose::Purpose;
 
 const START: Command = Command::StartRollout { plan: PlanId(1) };
 const STARTED: Outcome = Ok(Applied::Rollout(ROLLOUT));

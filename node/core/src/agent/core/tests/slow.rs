@@ -3,7 +3,7 @@
 use super::*;
 use crate::agent::decide::tests::at;
 use crate::driver::{Condition, Method};
-use crate::state::failing::Failing;
+use crate::state::app::failing::Failing;
 
 fn silent() -> Observation {
     let reason = "its VM has not connected".to_owned();

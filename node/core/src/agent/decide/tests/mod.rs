@@ -22,7 +22,7 @@ use crate::ids::{Generation, PlanId, RolloutId};
 use crate::samples::{app, boot, node, revision, spec, told, version};
 use crate::state::app::{App, Assignment, Instance, Order};
 use crate::state::command::Report;
-use crate::state::purpose::Purpose;
+use crate::state::rollout::purpose::Purpose;
 use crate::state::rollout::{
     Elapsed, Exemptions, NodeProgress, Notes, Phase, Plan, PlanStep, Rollout, Stage, Step, Turn,
 };

@@ -4,8 +4,8 @@ use crate::gates::Rejoin;
 use crate::samples::{boot, node};
 use crate::spec::{DistributionMode, GateAction, MinHealthy};
 use crate::state::app::Order;
-use crate::state::finding::Finding;
 use crate::state::rollout::Notes;
+use crate::state::rollout::finding::Finding;
 use std::sync::Arc;
 use std::time::Duration;
 

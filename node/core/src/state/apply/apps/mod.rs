@@ -1,0 +1,12 @@
+//! Applies the commands that concern an app outside of its rollouts.
+
+mod https;
+mod identities;
+mod late_crashes;
+mod placement;
+mod proxy;
+mod replacements;
+mod secrets;
+mod settings;
+mod sites;
+pub(super) mod specs;

@@ -1,0 +1,73 @@
+//! Checks that a plan still fits the state, and applies the spec that it brings.
+
+use crate::ids::AppName;
+use crate::state::ClusterState;
+use crate::state::apply::Context;
+use crate::state::apply::about::About;
+use crate::state::rejection::Rejection;
+use crate::state::rollout::{Plan, PlanStep, Proposal};
+
+impl ClusterState {
+    /// The state to plan in. The app keeps its `basis`, so that the plan depends on the real state.
+    pub fn supposing(&self, Proposal { spec, method, lifts }: &Proposal) -> Result<Self, Rejection> {
+        let mut supposed = self.clone();
+        supposed.store_spec(spec)?;
+        supposed.quarantine.retain(|digest, _| Some(*digest) != *lifts);
+        if let Some(app) = supposed.apps.get_mut(&spec.name) {
+            app.basis = self.basis_of(&spec.name);
+            app.spec.upgrade.method = method.unwrap_or(spec.upgrade.method);
+        }
+        Ok(supposed)
+    }
+
+    /// 0 for an app that does not exist yet.
+    #[must_use]
+    pub fn basis_of(&self, app: &AppName) -> u64 {
+        self.apps.get(app).map_or(0, |app| app.basis)
+    }
+
+    pub(in crate::state) fn refuse_stale(&self, plan: &Plan) -> Result<(), Rejection> {
+        if plan.proposal.is_none() {
+            self.app(&plan.app)?;
+        }
+        if self.basis_of(&plan.app) == plan.basis { Ok(()) } else { Err(self.stale(plan)) }
+    }
+
+    pub(in crate::state) fn refuse_quarantined_target(&self, plan: &Plan) -> Result<(), Rejection> {
+        match plan.proposal.as_ref().and_then(|proposal| proposal.lifts) == Some(plan.to.manifest) {
+            true => Ok(()),
+            false => self.refuse_quarantined(&plan.to.release()),
+        }
+    }
+
+    fn stale(&self, Plan { id, app, basis, to, .. }: &Plan) -> Rejection {
+        let (was, is) = (*basis, self.basis_of(app));
+        Rejection::StalePlan { plan: *id, app: app.clone(), was, is, version: to.version.clone() }
+    }
+
+    /// The `basis` does not cover an app that is new, or nodes that only the new spec matches, so they are checked here.
+    pub(in crate::state) fn apply_proposal(
+        &mut self,
+        context: Context<'_>,
+        plan: &Plan,
+    ) -> Result<(), Rejection> {
+        let Some(proposal) = &plan.proposal else { return Ok(()) };
+        let is_available = |step: &PlanStep| {
+            self.present(step.node)
+                .is_ok_and(|node| node.drain.is_none() && node.carries(&proposal.spec.placement))
+        };
+        let has_release =
+            self.release(&plan.to.name, &plan.to.version).is_ok_and(|record| plan.to.is_of(&record.id));
+        let has_secrets = self.supposing(proposal)?.app(&plan.app)?.unset_secrets().is_empty();
+        if !(plan.steps.iter().all(is_available) && has_release && has_secrets) {
+            return Err(self.stale(plan));
+        }
+        if let Some(event) = self.store_spec(&proposal.spec)? {
+            self.add_event(context, About::app(&plan.app), event);
+        }
+        if let Some(digest) = proposal.lifts.filter(|digest| self.quarantine.contains_key(digest)) {
+            self.lift_quarantine(context, digest)?;
+        }
+        Ok(())
+    }
+}

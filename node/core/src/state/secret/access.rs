@@ -1,0 +1,124 @@
+//! Which secrets an app uses, and which nodes may read them.
+
+use super::{SecretVersion, Secrets};
+use crate::ids::{AppName, NodeId, RaftId, SettingsId};
+use crate::state::ClusterState;
+use crate::state::app::App;
+use crate::state::app::https::KEYS;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+impl App {
+    /// The secrets that a VM with these settings needs.
+    pub(crate) fn secrets_of(&self, settings: SettingsId) -> impl Iterator<Item = &Arc<SecretVersion>> {
+        let spec = self.settings.get(&settings).map_or(&self.spec, Arc::as_ref);
+        let used = spec.used_secrets().into_iter();
+        used.filter_map(|(name, version)| self.secrets.get(name)?.get(&version?))
+    }
+
+    /// The newest version of a secret. `None` if it is not set.
+    #[must_use]
+    pub fn newest_secret(&self, name: &str) -> Option<&Arc<SecretVersion>> {
+        self.secrets.get(name)?.get(self.spec.secrets.get(name)?)
+    }
+
+    /// The secret that holds the site's password. A site keeps it for as long as the app runs behind the proxy.
+    #[must_use]
+    pub fn password_secret(&self) -> Option<&str> {
+        self.proxy()?.password_secret.as_deref()
+    }
+
+    /// Whether this node can unseal every secret that these settings need, the keys of its certificates, and the site's
+    /// password.
+    #[must_use]
+    pub fn opens_on(&self, node: NodeId, settings: SettingsId) -> bool {
+        let issued = self.https.issued.values().map(|issued| &issued.certificate);
+        let served =
+            issued.chain(self.https.own.as_deref()).filter_map(|one| self.secrets.get(KEYS)?.get(&one.key));
+        let password = self.password_secret().and_then(|name| self.newest_secret(name));
+        // A key that no node has must not keep the app from being deployed.
+        let of_proxy = served.chain(password).filter(|secret| !secret.keys.is_empty());
+        self.secrets_of(settings).chain(of_proxy).all(|secret| secret.keys.contains_key(&node))
+            && self.is_certified_on(node, settings)
+    }
+
+    /// The names of the secrets that the spec uses but that are not set.
+    #[must_use]
+    pub fn unset_secrets(&self) -> Vec<String> {
+        let required = self.spec.required_secrets().into_iter();
+        required.filter(|name| !self.spec.secrets.contains_key(*name)).map(str::to_owned).collect()
+    }
+
+    /// Drops the versions that no settings need.
+    pub(crate) fn forget_secrets(&mut self) {
+        let used = self.settings.values().flat_map(|spec| {
+            let used = spec.used_secrets().into_iter();
+            used.filter_map(|(name, version)| Some((name.to_owned(), version?)))
+        });
+        // A later spec may use secrets that are already set.
+        let set = self.spec.secrets.iter().map(|(name, version)| (name.clone(), *version));
+        let keys = self.https.keys().map(|key| (KEYS.to_owned(), key));
+        let needed: BTreeSet<(String, u64)> = used.chain(set).chain(keys).collect();
+        for (name, versions) in &mut self.secrets {
+            versions.retain(|version, _| needed.contains(&(name.clone(), *version)));
+        }
+        self.secrets.retain(|_, versions| !versions.is_empty());
+    }
+}
+
+impl ClusterState {
+    /// The nodes that can unseal an app's secrets: those that hold the CA's key, and the app's nodes.
+    #[must_use]
+    pub fn keepers(&self, app: &AppName, voters: &BTreeSet<RaftId>) -> BTreeSet<NodeId> {
+        let own = self.apps.get(app).into_iter().flat_map(|app| app.instances.keys().copied());
+        let own = own.filter(|node| self.present(*node).is_ok() && self.authority.may_seal_for(*node));
+        own.chain(self.signers(voters)).collect()
+    }
+
+    /// The secrets of an app, whether or not it has a spec yet.
+    #[must_use]
+    pub fn secrets(&self, app: &AppName) -> Option<&Secrets> {
+        self.apps.get(app).map(|app| &app.secrets).or_else(|| self.early_secrets.get(app))
+    }
+
+    /// The newest version of each secret that is set.
+    #[must_use]
+    pub fn secret_versions(&self, app: &AppName) -> BTreeMap<String, u64> {
+        let early = self.early_secrets.get(app).into_iter().flatten();
+        let early = early.filter_map(|(name, versions)| Some((name.clone(), *versions.keys().next()?)));
+        self.apps.get(app).map_or_else(|| early.collect(), |app| app.spec.secrets.clone())
+    }
+
+    /// The version keys that `holder` must seal for keepers that lack them. The leader does this; if the leader lacks a
+    /// key, any node that has it does.
+    #[must_use]
+    pub fn unsealed(
+        &self,
+        holder: NodeId,
+        leader: Option<NodeId>,
+        voters: &BTreeSet<RaftId>,
+    ) -> Vec<(AppName, String, u64, Vec<NodeId>)> {
+        let mut found = Vec::new();
+        for (app, secrets) in
+            self.apps.iter().map(|(name, app)| (name, &app.secrets)).chain(&self.early_secrets)
+        {
+            if secrets.is_empty() {
+                continue;
+            }
+            let keepers = self.keepers(app, voters);
+            let versions = secrets.iter().flat_map(|(name, all)| all.iter().map(move |one| (name, one)));
+            for (name, (version, secret)) in versions {
+                let leader_does_it = leader.is_some_and(|leader| secret.keys.contains_key(&leader));
+                if !secret.keys.contains_key(&holder) || (leader_does_it && leader != Some(holder)) {
+                    continue;
+                }
+                let lacking = keepers.iter().filter(|node| !secret.keys.contains_key(node));
+                let lacking: Vec<NodeId> = lacking.copied().collect();
+                if !lacking.is_empty() {
+                    found.push((app.clone(), name.clone(), *version, lacking));
+                }
+            }
+        }
+        found
+    }
+}
