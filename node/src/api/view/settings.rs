@@ -211,7 +211,7 @@ pub(crate) fn goal(plan: &Plan) -> v1::PlanGoal {
 mod tests {
     use super::*;
     use jiff::Timestamp;
-    use relupd_core::ids::RolloutId;
+    use relupd_core::ids::{RolloutId, SettingsId};
     use relupd_core::samples;
     use relupd_core::state::Quarantine;
     use relupd_core::state::rollout::{Failure, Phase, Step};
