@@ -36,7 +36,7 @@ pub(crate) struct Local {
 }
 
 impl Local {
-    /// It belongs to the build tool's project, wherever the spec is, so that a command without `--spec` finds it too.
+    /// Returns the cluster of the build tool's project, wherever the spec is, so a command without `--spec` finds it too.
     pub(crate) fn of(project: Option<&Project>) -> anyhow::Result<Self> {
         let here = std::env::current_dir()?;
         let base = project.map_or(here.as_path(), Project::directory);
@@ -46,7 +46,7 @@ impl Local {
         Ok(Self::at(all_directory()?.join(id(&root.canonicalize()?))))
     }
 
-    /// Those of all of this user's projects.
+    /// Returns the local clusters of all of this user's projects.
     pub(crate) fn all() -> anyhow::Result<Vec<Self>> {
         Self::all_in(&all_directory()?)
     }
@@ -101,7 +101,7 @@ impl Local {
         self.adapt(project).is_ok_and(|selected| selected.spec.is_behind_proxy())
     }
 
-    /// Leaves out whatever belongs to real hosts or could reach them, and does not keep the user waiting.
+    /// Adapts the spec to this machine. It drops what belongs to real hosts or could reach them, and shortens the waits.
     fn adapt(&self, project: &Project) -> anyhow::Result<Selected> {
         let root = self.directory.join("root").display().to_string();
         project.select_local(|mut spec| {
@@ -252,7 +252,7 @@ fn without_proxy(selected: Selected) -> anyhow::Result<Selected> {
     Ok(Selected { spec: relupd_core::spec::parse(&text)?, text, build: selected.build })
 }
 
-/// Returns once the process has exited.
+/// Sends SIGTERM to the process, and returns once it has exited.
 pub(crate) async fn terminate(process: Pid) -> anyhow::Result<()> {
     match kill_process(process, Signal::TERM) {
         Ok(()) | Err(Errno::SRCH) => {}

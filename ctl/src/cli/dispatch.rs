@@ -101,7 +101,7 @@ fn named_project(command: &Command, global: &Global) -> anyhow::Result<Option<Pr
     }
 }
 
-/// A command that is not listed counts as a change. So does a console, in which anything can be done.
+/// Whether the command may change the cluster. One that is not listed counts, as does a console, which can do anything.
 const fn changes_the_cluster(command: &Command) -> bool {
     use crate::commands::app::DaemonCommand as App;
     !matches!(

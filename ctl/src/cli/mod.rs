@@ -314,7 +314,7 @@ impl Cli {
         Ok(Self { named_app: named_app(&matches), ..parsed })
     }
 
-    /// The app's name depends on the environment, so the options are parsed first.
+    /// Parses the command line with the project's app filled in. Its name depends on the environment, so options come first.
     fn with_app_of_project() -> Result<Option<Self>, clap::Error> {
         let global = match Self::parse_with(with_app(definition(), "")) {
             Ok(parsed) => parsed.global,
@@ -331,7 +331,7 @@ impl Cli {
     }
 }
 
-/// Reads the argument by its ID, so that the check covers every command with an argument called `app`.
+/// Returns the app that the command names. It goes by the argument's ID, to cover every command with one called `app`.
 fn named_app(matches: &ArgMatches) -> Option<String> {
     match matches.subcommand() {
         Some((_, inner)) => named_app(inner),
@@ -354,14 +354,14 @@ fn with_app(command: clap::Command, app: &str) -> clap::Command {
     })
 }
 
-/// Removing an app takes its name.
+/// Whether the command's app defaults to the project's. Removing an app takes its name.
 fn defaults_to_own_app(command: &clap::Command) -> bool {
     let is_removal = command.get_name() == "remove" && command.get_positionals().count() == 1;
     !is_removal
         && command.get_arguments().any(|argument| argument.get_id() == "app" && argument.is_required_set())
 }
 
-/// clap cannot parse an optional argument before a required one, so only the help calls the app optional.
+/// Shows the app as optional, in the help only: clap cannot parse an optional argument before a required one.
 fn with_optional_app(command: clap::Command, parent: &str) -> clap::Command {
     let name = format!("{parent} {}", command.get_name());
     let command = command.mut_subcommands(|subcommand| with_optional_app(subcommand, &name));

@@ -112,7 +112,7 @@ impl Session {
         session
     }
 
-    /// Over a network, it asks for compressed responses, and compresses its requests if the daemon `accepts_gzip`.
+    /// Returns a release client. Over a network, it accepts compressed responses, and compresses requests if `accepts_gzip`.
     pub(crate) fn compressed_releases(&self, accepts_gzip: bool) -> ReleaseServiceClient<Channel> {
         match self.target {
             Target::Socket(_) => self.releases(),

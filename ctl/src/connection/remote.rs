@@ -26,22 +26,22 @@ use tower::service_fn;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Includes the login, possibly through jump hosts.
+/// The time limit for connecting through ssh. It includes the login, possibly through jump hosts.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A host that is down never responds, so the next route is tried in parallel after this delay.
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// A login takes about a dozen round trips.
+/// The delay before the next route through ssh is tried in parallel. A login takes about a dozen round trips.
 const TUNNEL_HEAD_START: Duration = Duration::from_secs(3);
 
-/// A watch detects a dead node within this interval plus `CONNECT_TIMEOUT`.
+/// The interval between pings. A watch detects a dead node within this interval plus `CONNECT_TIMEOUT`.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
-/// A ping queues behind the data that is in flight, which is up to 1 MiB. That takes this long at 14 kbit/s.
+/// The ping timeout for transfers. A ping queues behind up to 1 MiB of data in flight, which takes this long at 14 kbit/s.
 const TRANSFER_PING_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// Limits the attempts in a large cluster.
+/// How many nodes each ssh host tries, unless more are needed to cover all. This limits the attempts in a large cluster.
 const NODES_PER_SSH_HOST: usize = 3;
 
 #[derive(Clone)]
@@ -98,7 +98,7 @@ fn certificate_error(error: &anyhow::Error) -> Option<&CertificateError> {
     })
 }
 
-/// Each ssh host first tries the address at its own position, which `relupctl setup` makes its own.
+/// Lists the routes to try. Each ssh host starts with the address at its position, which `relupctl setup` makes its own.
 fn routes<'a>(ssh: &'a [Host], addresses: &'a [String]) -> Vec<Route<'a>> {
     if ssh.is_empty() {
         return addresses.iter().map(|address| Route { through: None, address }).collect();
@@ -140,7 +140,7 @@ impl Remote {
         }
     }
 
-    /// With a fingerprint, nodes are verified by that CA instead of the identity's.
+    /// Connects to any of the nodes. With a fingerprint, it verifies nodes by that CA instead of the identity's.
     pub(super) async fn connect(&self, fingerprint: Option<Digest>) -> anyhow::Result<Channels> {
         ensure!(
             !self.addresses.is_empty(),
@@ -268,7 +268,7 @@ impl Remote {
     }
 }
 
-/// The daemon pings too. An adaptive window keeps its pings from queueing behind more data than the link can carry.
+/// Tunes an endpoint for transfers. An adaptive window keeps the daemon's pings from queueing behind too much data.
 fn for_transfers(endpoint: Endpoint) -> Endpoint {
     endpoint.keep_alive_timeout(TRANSFER_PING_TIMEOUT).http2_adaptive_window(true)
 }

@@ -14,7 +14,7 @@ use relupd_proto::api::v1::{self, Renewal};
 use relupd_sys::clock::wall;
 use x509_parser::pem::parse_x509_pem;
 
-/// One request to find a voter, one for the certificate, and one to confirm it.
+/// The most requests that a renewal takes: one to find a voter, one for the certificate, and one to confirm it.
 const REQUESTS: usize = 3;
 
 impl Session {
@@ -100,7 +100,7 @@ impl Remote {
     }
 }
 
-/// A voter signs by its own clock. If that is ahead, the others would refuse the new certificate, so the old one stays.
+/// Fails if the certificate is not valid yet, so the old one stays. Nodes would refuse it if its signer's clock is ahead.
 fn check_dates(certificate: &str, now: Timestamp) -> anyhow::Result<()> {
     if certificate.is_empty() {
         return Ok(());

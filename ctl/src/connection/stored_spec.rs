@@ -17,7 +17,7 @@ pub(crate) fn parse(app: &str, text: &str) -> Result<AppSpec, Message> {
     })
 }
 
-/// The parser's line numbers and suggestions are for the author of a file, and would mislead here.
+/// Describes a problem without the parser's line number and suggestions. They are for a file's author, and mislead here.
 fn describe(problem: &Problem) -> String {
     if problem.is_unknown_key {
         return format!("unknown key `{}`", problem.key);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Response, Status};
 
-/// A daemon on this host that takes longer is stuck. The command's own request reports that, within its own time limit.
+/// The time limit for a local daemon's version. A slower one is stuck, which the command reports within its own time limit.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) fn user_agent() -> String {

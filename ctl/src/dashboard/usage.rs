@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// Hosts take a sample this often outside of trials.
+/// The interval between usage queries. Hosts take a sample this often outside of trials.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 const UNKNOWN: &str = "unknown";
@@ -74,7 +74,7 @@ pub(super) async fn follow(
 }
 
 impl Usage {
-    /// `None` if the app is down everywhere, and no proxy answers for it.
+    /// Returns the app's totals. `None` if the app is down everywhere, and no proxy answers for it.
     pub(super) fn of_app(&self, app: &v1::App) -> Option<Figures> {
         if app.traffic.is_none()
             && app.instances.iter().all(|instance| instance.run_state() == v1::RunState::Down)
@@ -108,7 +108,7 @@ impl Usage {
         Some(Figures { values, notes: period.into_iter().chain(gaps).collect() })
     }
 
-    /// Empty if the figures are unknown, which the app's totals explain.
+    /// Formats an instance's figures as one line. Empty if they are unknown, which the app's totals explain.
     pub(super) fn of_instance(&self, instance: &v1::Instance) -> String {
         let Self::Known(found) = self else { return String::new() };
         let own =

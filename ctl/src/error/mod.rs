@@ -88,7 +88,7 @@ pub(crate) fn json(error: &anyhow::Error) -> String {
     serde_json::to_string(&printed).unwrap_or_else(|_| message.line())
 }
 
-/// `anyhow` erases types, so this lists those with hints that reach relupctl.
+/// Returns the error as a diagnostic. `anyhow` erases types, so this lists those with hints that reach relupctl.
 fn diagnostic<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a dyn Diagnostic> {
     fn of<'a, E: Diagnostic + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a dyn Diagnostic> {
         Some(error.downcast_ref::<E>()?)

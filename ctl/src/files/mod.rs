@@ -67,7 +67,7 @@ pub(crate) struct NewFile {
 }
 
 impl NewFile {
-    /// Fails if the file exists, or its directory is not writable.
+    /// Starts a new file. Fails if the file exists, or its directory is not writable.
     pub(crate) fn create(path: &Path) -> anyhow::Result<Self> {
         ensure!(path.symlink_metadata().is_err(), "{} already exists", path.display(); hint: "choose another name");
         let path = std::path::absolute(path)?;
@@ -79,7 +79,7 @@ impl NewFile {
         &mut self.content
     }
 
-    /// Returns its size.
+    /// Stores the file durably under its name, and returns its size.
     pub(crate) fn finish(mut self) -> anyhow::Result<u64> {
         let directory = self.path.with_file_name("");
         let mut write = || {

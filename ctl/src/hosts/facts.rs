@@ -25,10 +25,10 @@ pub(crate) const SCRIPT: &str = concat!(
     include_str!("scripts/inspect.sh")
 );
 
-/// As the package requires.
+/// The oldest supported version of systemd, as the package requires.
 const OLDEST_SYSTEMD: u32 = 252;
 
-/// Certificates are backdated by an hour, so no two machines may differ by more.
+/// How far a host's clock may be from this machine's. Certificates are backdated by an hour, so no two may differ by more.
 const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Clone, Debug, Default)]
@@ -167,7 +167,7 @@ impl Node {
 }
 
 impl Facts {
-    /// Fails if relupd cannot run on the host. `arrival` is the address that ssh connected to.
+    /// Parses a host's inspection. Fails if relupd cannot run there. `arrival` is the address that ssh connected to.
     pub(crate) fn parse(output: &str, arrival: Option<IpAddr>, now: Timestamp) -> anyhow::Result<Self> {
         let parts: Vec<&str> = output.split('\0').collect();
         let all: BTreeMap<&str, &str> =
@@ -305,7 +305,7 @@ fn lost_address(configured: Option<&Configured>, addresses: &[Address]) -> Optio
     (!is_here).then_some(listen)
 }
 
-/// Leaves out the apps that are being removed. The error names every app whose spec cannot be read.
+/// Parses the specs of the apps that are not being removed. The error names every app whose spec cannot be read.
 fn specs(apps: &[App]) -> Result<Vec<AppSpec>, Message> {
     let mut specs = Vec::new();
     let mut errors = Vec::new();
@@ -389,7 +389,7 @@ fn addresses(json: &str, arrival: Option<IpAddr>) -> anyhow::Result<Vec<Address>
     Ok(all)
 }
 
-/// The callers have parsed `configuration` before, and reported its errors.
+/// Returns the daemon's state directory. The callers have parsed `configuration` before, and reported its errors.
 pub(crate) fn state_directory(configuration: &str) -> String {
     let table = configuration.parse::<toml::Table>().unwrap_or_default();
     table.get("state_dir").and_then(toml::Value::as_str).unwrap_or("/var/lib/relupd").to_owned()

@@ -76,7 +76,7 @@ pub(crate) fn printable(text: &str) -> String {
     escaped_except(text, |rest| rest.starts_with('\n'))
 }
 
-/// `is_kept` gets the text from a control character on.
+/// Escapes control characters, except those that `is_kept` accepts. It gets the text from a control character on.
 fn escaped_except(text: &str, is_kept: impl Fn(&str) -> bool) -> String {
     let mut shown = String::with_capacity(text.len());
     for (at, c) in text.char_indices() {
@@ -123,7 +123,7 @@ impl Table {
         self.0.add_row(cells.into_iter().map(|cell| one_line(&cell)));
     }
 
-    /// Cells wrap only between words, so that names and IDs can be copied from a narrow terminal.
+    /// Renders the table. Cells wrap only between words, so that names and IDs can be copied from a narrow terminal.
     pub(crate) fn text(&self) -> String {
         let mut table = self.0.clone();
         for (index, column) in table.column_iter_mut().enumerate() {

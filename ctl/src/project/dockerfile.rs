@@ -13,7 +13,7 @@ struct Stage {
     steps: Vec<String>,
 }
 
-/// Fails with the reason why the spec cannot name one.
+/// Returns the image in which the Dockerfile builds. Fails with the reason why the spec cannot name one.
 pub(crate) fn image(dockerfile: &str, tool: Tool) -> Result<String, String> {
     let base = base_image(dockerfile, tool)?;
     if base.contains("alpine") {
@@ -84,7 +84,7 @@ fn stages(dockerfile: &str) -> Vec<Stage> {
     stages
 }
 
-/// A variable without a value stays as it is.
+/// Expands the variables in a word. A variable without a value stays as it is.
 fn expanded(word: &str, arguments: &BTreeMap<&str, String>) -> String {
     let variable = Regex::new(r"\$(?:(\w+)|\{(\w+)(?::?-([^}]*))?\})").expect("the pattern is a constant");
     let value = |groups: &Captures<'_>| {

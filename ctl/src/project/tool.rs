@@ -77,7 +77,7 @@ impl Tool {
         Ok(umbrella.and_then(project).unwrap_or(nearest))
     }
 
-    /// The release's directory is emptied first, because the tools leave the files of earlier builds in it.
+    /// Returns the recipe for a release. It first empties the release's directory, in which the tools leave old files.
     pub(crate) fn recipe(self, project: &Path, release: &str) -> Recipe {
         let output = format!("{WORK}/rel/{release}");
         let lines = match self {
@@ -116,7 +116,7 @@ fn if_backdated(command: &str) -> String {
     format!("[ -z \"$({files} 2>/dev/null)\" ] || {command}")
 }
 
-/// relx finds an application by the name of its directory, and a checkout may have any name.
+/// Returns the script for erlang.mk. relx finds an application by its directory's name, and a checkout may have any name.
 fn erlang_mk_lines(project: &Path) -> Vec<String> {
     let makefile = code_of(&project.join("Makefile"));
     let mut assignments = makefile.lines().filter_map(|line| line.split_once('='));
@@ -187,7 +187,7 @@ fn fetch_dependencies(project: &Path) -> String {
     )
 }
 
-/// Fetching starts a VM and asks the registry, so it is skipped if the last build succeeded with the same dependencies.
+/// Skips `fetch` if the last build succeeded with the same dependencies. Fetching starts a VM and asks the registry.
 fn unless_fetched(fetch: &str) -> String {
     format!(
         "fetched=$(cat {WORK}/dependencies 2>/dev/null || true); rm -f {WORK}/dependencies

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 use toml_edit::DocumentMut;
 
-/// In mise's order of precedence. asdf reads only the last.
+/// The files of version managers, in mise's order of precedence. asdf reads only the last.
 const FILES: [&str; 7] = [
     ".mise.toml",
     "mise.toml",
@@ -24,7 +24,7 @@ const FILES: [&str; 7] = [
     ".tool-versions",
 ];
 
-/// A version may be partial, such as `27`.
+/// The versions of Elixir and OTP. A version may be partial, such as `27`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Versions {
     pub(crate) elixir: Option<String>,
@@ -32,7 +32,7 @@ pub(crate) struct Versions {
 }
 
 impl Versions {
-    /// Knows the tags of hexpm's images and of the official ones.
+    /// Reads the versions from an image's tag. Knows the tags of hexpm's images and of the official ones.
     pub(crate) fn of_image(image: &str) -> Self {
         static PATTERNS: LazyLock<[Regex; 2]> = LazyLock::new(|| {
             [
@@ -48,14 +48,14 @@ impl Versions {
         Self { elixir, otp }
     }
 
-    /// From lines such as `otp 27.3`.
+    /// Reads the versions from lines such as `otp 27.3`.
     pub(crate) fn of_probe(output: &str) -> Self {
         Self { elixir: find(r"(?m)^elixir (\S+)", output), otp: find(r"(?m)^otp (\d[\w.-]*)", output) }
     }
 
-    /// From the paths in a release, which show only the major version of OTP.
+    /// Reads the versions from the paths in a release, which show only the major version of OTP.
     pub(crate) fn of_release<'p>(paths: impl Iterator<Item = &'p str> + Clone) -> Self {
-        /// OTP 25 has ERTS 13.
+        /// The difference between the major versions of OTP and ERTS. OTP 25 has ERTS 13.
         const OTP_AHEAD_OF_ERTS: u32 = 12;
         let version = |prefix| paths.clone().find_map(|path| path.strip_prefix(prefix)?.split('/').next());
         let erts = version("erts-").and_then(|erts| numbers(erts).first().copied());
@@ -198,7 +198,7 @@ impl Wanted {
     }
 }
 
-/// `None` if the file is invalid. Values such as `latest` and `ref:main` name no version.
+/// Parses a version manager's file. `None` if it is invalid. Values such as `latest` and `ref:main` name no version.
 fn of_manager(file: &str, text: &str) -> Option<Versions> {
     let tools = ["elixir", "erlang"];
     let [elixir, erlang] = if file.ends_with(".toml") {

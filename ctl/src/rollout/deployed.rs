@@ -33,7 +33,7 @@ struct Rollback {
 }
 
 impl Deployed {
-    /// While a rollout is in progress, this `waits` for its end, or else fails.
+    /// Reads the app's state. While a rollout is in progress, this `waits` for its end, or else fails.
     pub(crate) async fn read(session: &Session, name: &AppName, waits: bool) -> anyhow::Result<Self> {
         let mut waited = Duration::ZERO;
         let mut awaited = String::new();
@@ -83,7 +83,7 @@ impl Deployed {
         Ok(Self { app, revision: history.into_iter().next(), last: completed.into_iter().next(), rollback })
     }
 
-    /// After a rollback, the checkout still has the bad commit, and a deploy for a new secret would bring it back.
+    /// Warns if `version` was rolled back. The checkout still has it, so a deploy for a new secret would bring it back.
     pub(crate) fn undoes_rollback(&self, version: &str) -> Option<Message> {
         let rollback =
             self.rollback.as_ref().filter(|rollback| rollback.undone.iter().any(|one| one == version))?;
@@ -164,7 +164,7 @@ fn is_by(revision: &v1::PastPair, caller: &v1::GetCallerResponse) -> bool {
     revision.by == caller.name || (caller.local_uid.is_some() && caller.local_uid == revision.by_local_uid)
 }
 
-/// `completed` has the newest rollout first. Those that only changed settings after the rollback are passed over.
+/// Finds the rollback to the current version in `completed`, newest first. It passes over later changes of settings.
 fn last_rollback(completed: &[v1::RolloutSummary]) -> Option<Rollback> {
     let current = &completed.first()?.version;
     let switch = completed.iter().position(|rollout| rollout.version != *current)?;

@@ -31,7 +31,7 @@ fn has_nothing_to_compare(error: &ServerError) -> bool {
     error.has_code("invalid")
 }
 
-/// Health checks rarely use the tables that a migration has changed, so only real requests can show a failure.
+/// Warns of migrations that a rollback keeps, and checks real requests. Health checks rarely use the changed tables.
 pub(crate) async fn report_after_rollback(session: &Session, rollout: &v1::Rollout) {
     let Some(summary) = &rollout.summary else { return };
     let is_manual = summary.goal() == v1::PlanGoal::Earlier && summary.phase() == v1::Phase::Completed;
@@ -57,7 +57,7 @@ pub(crate) async fn report_after_rollback(session: &Session, rollout: &v1::Rollo
     session.format.note(verdict(&summary.app, &samples));
 }
 
-/// Each call makes the hosts take a sample, so the new ones cover the time between the calls.
+/// Returns the samples taken during `OBSERVATION`. Each call makes the hosts take one, so they cover the time in between.
 async fn observe(session: &Session, request: v1::ListSamplesRequest) -> anyhow::Result<Vec<v1::Sample>> {
     let before = time_limit::call(session, session.apps().list_samples(request.clone())).await?;
     tokio::time::sleep(OBSERVATION).await;

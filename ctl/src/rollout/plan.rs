@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Long enough for nodes to fetch a release of several hundred megabytes.
+/// The default time limit for planning. It is long enough for nodes to fetch a release of several hundred megabytes.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(120);
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

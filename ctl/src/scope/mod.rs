@@ -71,7 +71,7 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    /// `given` is a spec that the command names itself.
+    /// Creates the scope, and reads the project if the command needs it. `given` is a spec that the command names itself.
     pub(crate) fn new(global: Global, is_change: bool, given: Option<Project>) -> anyhow::Result<Self> {
         let is_needed = is_change || global.environment().is_some() || global.spec.is_some();
         let project = if given.is_none() && is_needed { global.project()? } else { given };
@@ -102,7 +102,7 @@ impl Scope {
         self.project.as_ref()?.app(self.global.environment())
     }
 
-    /// `None` unless an option selects an app.
+    /// Returns what the options select. `None` unless an option selects an app.
     pub(crate) fn selectors(&self) -> Option<Selectors<'_>> {
         let environment = self.global.environment();
         let has_spec = self.global.spec.is_some();

@@ -85,7 +85,7 @@ impl Grouped {
         }
     }
 
-    /// `- web-1, web-2: TEXT`, one per line; `None` if there is no text.
+    /// Formats the messages as `- web-1, web-2: TEXT`, one per line; `None` if there is no text.
     pub(crate) fn text(&self) -> Option<String> {
         let lines: Vec<String> =
             self.0.iter().map(|(text, nodes)| format!("- {}: {text}", nodes.join(", "))).collect();

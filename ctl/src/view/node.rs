@@ -38,7 +38,7 @@ fn raft_role(node: &v1::Node) -> String {
     }
 }
 
-/// `alive for 2 h`
+/// Describes a node's liveness, e.g. `alive for 2 h`.
 pub(crate) fn liveness(node: &v1::Node, now: Timestamp) -> String {
     let drained = if node.drain.is_some() { ", drained" } else { "" };
     let liveness = human::label(node.liveness());
@@ -135,7 +135,7 @@ pub(crate) fn running(instance: &v1::Instance) -> String {
     }
 }
 
-/// `ends in 2 h; do not shut down until shop stops`
+/// Describes a drain, e.g. `ends in 2 h; do not shut down until shop stops`.
 fn drain_text(drain: &v1::Drain, now: Timestamp) -> String {
     let until = match &drain.until {
         Some(until) => format!("ends {}", human::ago(Some(until), now)),
@@ -150,7 +150,7 @@ fn drain_text(drain: &v1::Drain, now: Timestamp) -> String {
     format!("{until}{apps}; {state}{failures}")
 }
 
-/// `apps` names those that no other host serves.
+/// Says whether the node is drained and can be shut down. `apps` names those that no other host serves.
 pub(crate) fn drained_text(node: &v1::Node, apps: &str) -> String {
     match &node.drain {
         None => format!("{} is no longer drained", node.name),

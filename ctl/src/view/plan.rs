@@ -89,12 +89,12 @@ pub(crate) fn verdicts(steps: &[v1::PlanStep]) -> Vec<String> {
     grouped.0.into_iter().map(line).collect()
 }
 
-/// `shop is removed from web-3, which its spec no longer matches`
+/// Says which nodes lose the app, e.g. `shop is removed from web-3, which its spec no longer matches`.
 pub(crate) fn ending(app: &str, leaving: &[String]) -> String {
     format!("{app} is removed from {}, which its spec no longer matches", leaving.join(", "))
 }
 
-/// `0.2.0 with settings s12`, followed by the reason if it cannot be a rollback target.
+/// Names a revision, e.g. `0.2.0 with settings s12`, followed by the reason if it cannot be a rollback target.
 pub(crate) fn revision_text(past: &v1::PastPair) -> String {
     format!("{} with settings {}{}", past.version, past.settings, human::prefixed(": ", &past.unusable))
 }
@@ -142,7 +142,7 @@ pub(crate) fn destination(plan: &v1::Plan) -> String {
     format!("{} with settings {}", purpose(plan.goal(), &plan.app, &plan.version), plan.settings)
 }
 
-/// `plan p2: shop to 0.2.0 on 3 nodes, hot, one at a time, at least 30s; all checks passed`
+/// Summarizes a plan, e.g. `plan p2: shop to 0.2.0 on 3 nodes, hot, one at a time, at least 30s; all checks passed`.
 fn headline(plan: &v1::Plan) -> String {
     let v1::Plan { id, app, version, .. } = plan;
     if plan.steps.is_empty() {
@@ -161,7 +161,7 @@ fn headline(plan: &v1::Plan) -> String {
     format!("plan {id}: {purpose} on {nodes}{methods}{}{}", pace(plan), verdict(plan))
 }
 
-/// `, hot`, or `, 2 hot, 1 by restart`. Empty if a node has no method that is both possible and allowed.
+/// Lists the methods: `, hot`, or `, 2 hot, 1 by restart`. Empty if a node has no method that is both possible and allowed.
 pub(crate) fn methods(plan: &v1::Plan) -> String {
     if plan.steps.iter().any(cannot_be_hot) {
         return String::new();

@@ -41,7 +41,7 @@ pub(crate) fn rollouts_text(rollouts: &[v1::RolloutSummary], now: Timestamp) -> 
     if reasons.is_empty() { table.text() } else { format!("{}\n\n{}", table.text(), reasons.join("\n")) }
 }
 
-/// `rollout r2 is rolling, paused by ada`
+/// Describes a rollout's phase, e.g. `rollout r2 is rolling, paused by ada`.
 pub(crate) fn phase_text(rollout: &v1::RolloutSummary) -> String {
     let phase = match rollout.phase() {
         v1::Phase::NeedsOperator => "needs an operator".to_owned(),
@@ -50,7 +50,7 @@ pub(crate) fn phase_text(rollout: &v1::RolloutSummary) -> String {
     format!("rollout {} {phase}{}", rollout.id, human::prefixed(", paused by ", &rollout.paused_by))
 }
 
-/// `rollout r2 is rolling: shop to 0.2.0, 1 of 3 nodes done after 12s`
+/// Summarizes a rollout, e.g. `rollout r2 is rolling: shop to 0.2.0, 1 of 3 nodes done after 12s`.
 fn headline(rollout: &v1::RolloutSummary, now: Timestamp) -> String {
     let took = human::took(rollout.started_at.as_ref(), rollout.ended_at.as_ref(), now);
     let nodes = human::count(rollout.nodes_total as usize, "node");
@@ -174,7 +174,7 @@ fn task_text(task: &v1::TaskRun, verbose: bool) -> String {
     format!("{}{before}{lines}", task_state(task))
 }
 
-/// `task migrate on web-1: failed: it ended with exit status: 1`
+/// Describes a task's state, e.g. `task migrate on web-1: failed: it ended with exit status: 1`.
 pub(crate) fn task_state(task: &v1::TaskRun) -> String {
     let state = human::label(task.state());
     let reason = human::prefixed(": ", &with_hints(&task.reason));

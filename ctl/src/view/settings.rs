@@ -7,7 +7,7 @@ use relupd_proto::api::v1;
 
 const ONCE_PASSED: &str = "once the running version passes the checks, otherwise with the next rollout";
 
-/// ``PORT, LANG: takes effect with the next rollout, by restart: `relupctl deploy` or `relupctl plan shop` ``
+/// Says when a change applies, e.g. `PORT, LANG: takes effect with the next rollout, by restart: ...`.
 pub(crate) fn change_text(change: &v1::SpecChange, app: &str) -> String {
     let when = match change.effect() {
         v1::Effect::Unspecified => "at a time that this relupctl is too old to show".to_owned(),

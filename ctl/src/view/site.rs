@@ -3,11 +3,11 @@
 use relupd_core::instance::StateName;
 use relupd_proto::api::v1;
 
-/// Fewer failures within a minute are stray errors.
+/// The fewest failures within a minute that count. Fewer are stray errors.
 const NOTABLE_FAILURES: u64 = 3;
 const NOTABLE_PERCENT: f64 = 5.0;
 
-/// Worse ones sort first.
+/// The overall state of an app. Worse ones sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SiteState {
     /// No host's proxy listens, so no request is even counted.
@@ -70,7 +70,7 @@ impl SiteState {
         matches!(self, Self::Down | Self::Failing | Self::Unhealthy)
     }
 
-    /// Follows the app's name.
+    /// Describes the state, in words that follow the app's name.
     pub(crate) const fn text(self) -> &'static str {
         match self {
             Self::Down => "is down",
@@ -99,7 +99,7 @@ fn is_unreachable(app: &v1::App) -> bool {
     app.instances.iter().any(is_cut_off) && !app.instances.iter().any(is_up_or_unknown)
 }
 
-/// A stopped proxy or a bad certificate turns visitors away before any request is counted.
+/// Whether an instance, a proxy or a certificate has a problem. The last two turn visitors away before a request is counted.
 fn has_problem(app: &v1::App) -> bool {
     app.instances
         .iter()
@@ -117,7 +117,7 @@ fn serving_hosts(app: &v1::App) -> usize {
     app.instances.iter().filter(|instance| instance.serves()).count()
 }
 
-/// `None` without requests.
+/// Returns the percentage of requests that failed. `None` without requests.
 pub(crate) fn failed_percent(traffic: &v1::SiteTraffic) -> Option<f64> {
     (traffic.requests > 0).then(|| traffic.failed as f64 * 100.0 / traffic.requests as f64)
 }

@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 const CHUNK: usize = 64 << 10;
 
-/// A request to stop would queue up behind the input, so relupctl stops the command by disconnecting.
+/// Runs a command and relays its I/O. A request to stop would queue up behind the input, so this stops it by disconnecting.
 pub(super) async fn run(first: v1::RunRawRequest, session: &Session) -> anyhow::Result<Exit> {
     let mut interrupted = signal(SignalKind::interrupt())?;
     let mut terminated = signal(SignalKind::terminate())?;

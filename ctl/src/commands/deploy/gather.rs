@@ -35,7 +35,7 @@ impl ReleaseSource {
     }
 }
 
-/// `None` if `--only-newer` finds a later commit deployed.
+/// Gathers a deploy's facts, building and uploading as needed. `None` if `--only-newer` finds a later commit deployed.
 pub(super) async fn facts(
     args: &DeployArgs,
     scope: &Scope,

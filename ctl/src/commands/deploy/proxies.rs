@@ -6,7 +6,7 @@ use relupd_proto::api::v1;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// A proxy reloads for an app's first deploy.
+/// How long to wait for the proxies to listen. A proxy reloads for an app's first deploy.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -136,7 +136,7 @@ pub(super) async fn show(feed: &Feed, name: &str) -> anyhow::Result<()> {
 }
 
 impl Summary {
-    /// The status needs no quorum, so the page shows what visitors get even without one.
+    /// Queries the app's state. The status needs no quorum, so the page shows what visitors get even without one.
     async fn query(feed: &Feed, name: &str, latest: &watch::Sender<Usage>) -> anyhow::Result<Self> {
         let session = &feed.session;
         let status = status::with_traffic(session).await?;
@@ -206,7 +206,7 @@ impl InstanceCards {
     }
 }
 
-/// Comparing releases is expensive, so `diffs` keeps the results, and each call adds only one.
+/// Renders the app's history. Comparing releases is expensive, so `diffs` keeps the results, and each call adds only one.
 async fn history(
     feed: &Feed,
     name: &str,
@@ -234,7 +234,7 @@ async fn history(
     Ok(History { revisions: revisions.collect() }.render()?)
 }
 
-/// Updates its section itself, for as long as the stream lasts.
+/// Follows the app's logs. It updates its section itself, for as long as the stream lasts.
 async fn logs(feed: &Feed, name: &str) -> anyhow::Result<String> {
     let (mut lines, mut number, may_read) = (VecDeque::new(), 0, feed.may(v1::Role::Operator));
     if may_read {

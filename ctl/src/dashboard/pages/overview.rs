@@ -20,7 +20,7 @@ pub(super) const LAYOUT: &[&str] = &["cluster", "events"];
 /// A rollout lists this many of its conditions. Its own page has them all.
 const CONDITIONS: usize = 3;
 
-/// By rollout ID.
+/// The explanations of rollouts, by rollout ID.
 type Explanations = BTreeMap<String, v1::ExplainRolloutResponse>;
 
 #[derive(Template)]

@@ -10,10 +10,10 @@ use relupd_proto::api::v1;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Rollouts need a quorum, and the charts must not wait for one.
+/// The time limit for listing rollouts. That needs a quorum, and the charts must not wait for one.
 const ROLLOUTS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Further ones are folded away.
+/// How many failures are shown. Further ones are folded away.
 const SHOWN_FAILURES: usize = 5;
 
 #[derive(Template)]

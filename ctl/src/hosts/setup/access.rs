@@ -16,7 +16,7 @@ use relupd_proto::api::v1;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A new node is seen within seconds.
+/// How many times to check that the members are alive. A new node is seen within seconds.
 const ALIVE_TRIES: u32 = 150;
 const ALIVE_PAUSE: Duration = Duration::from_millis(200);
 
@@ -69,7 +69,7 @@ impl Access {
         Some(free_name(&operator_name(&std::env::var("USER").unwrap_or_default()), &mut taken))
     }
 
-    /// The private key is generated here, and no host ever sees it.
+    /// Creates and saves an identity that `member` signs. The private key is generated here, and no host ever sees it.
     pub(crate) async fn create_identity(
         &mut self,
         name: &str,
@@ -104,7 +104,7 @@ impl Access {
         self.save(false)
     }
 
-    /// After a restore, the context's other hosts are gone.
+    /// Makes this host the context's only ssh host. After a restore, the others are gone.
     pub(crate) fn keep_only(&mut self, host: &Host) -> anyhow::Result<()> {
         let Some(remote) = &mut self.remote else { return Ok(()) };
         remote.ssh = vec![host.clone()];

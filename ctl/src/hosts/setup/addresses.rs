@@ -39,7 +39,7 @@ pub(crate) async fn find_public(node: &mut Node) {
     node.public_addresses = candidates;
 }
 
-/// A failed lookup does not show that the host has lost its recorded IPv4 address.
+/// Returns the public addresses to record. A failed lookup does not show that the host has lost its recorded IPv4 address.
 fn to_record(found: &[IpAddr], is_unresolved: bool, recorded: &[String]) -> Vec<String> {
     let mut addresses = Vec::new();
     if is_unresolved {
@@ -71,8 +71,8 @@ pub(crate) async fn record(session: &Session, nodes: &[Node], named: &[Host]) ->
     Ok(())
 }
 
-/// For each app, the hosts that have just been prepared for it. Those that the user has `named` count too, because an
-/// earlier run may have ended before it printed them.
+/// Returns each app's DNS records for the hosts that have just been prepared for it. Those that the user has `named` count
+/// too, because an earlier run may have ended before it printed them.
 pub(crate) fn dns_records(nodes: &[Node], apps: &[AppSpec], named: &[Host]) -> Vec<DnsRecord> {
     let mut records = Vec::new();
     for spec in apps {

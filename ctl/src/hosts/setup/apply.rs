@@ -24,7 +24,7 @@ use relupd_core::{Message, ensure, message};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Uploads share the user's link.
+/// How many hosts are set up at a time. Uploads share the user's link.
 const HOSTS_AT_ONCE: usize = 8;
 
 const PACKAGES: &str = concat!(include_str!("../scripts/apt.sh"), include_str!("../scripts/packages.sh"));
@@ -97,7 +97,7 @@ impl Work {
         self.toolchain.as_ref().filter(|toolchain| toolchain.is_new)?.build.image.as_deref()
     }
 
-    /// Only the admin of a new cluster gets the console. An interrupted run may have left that cluster empty.
+    /// Whether to grant the console. Only the admin of a new cluster gets it, or of one that an interrupted run left empty.
     pub(crate) fn grants_console(&self) -> bool {
         let is_empty = |node: &Node| {
             node.facts.operators.as_ref().is_some_and(Vec::is_empty)
@@ -363,7 +363,7 @@ impl Work {
     }
 }
 
-/// Returns the nodes on which the step succeeded, in their order.
+/// Runs a step on each node, and returns those on which it succeeded, in their order.
 async fn on_each(
     nodes: Vec<Node>,
     at_once: usize,

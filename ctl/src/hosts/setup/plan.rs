@@ -60,7 +60,7 @@ impl Plan {
         all.map(|address| address.to_string()).collect()
     }
 
-    /// A server stays on loopback if all the hosts that it was to move for are left out.
+    /// Drops the failed hosts. A server stays on loopback if all the hosts that it was to move for are left out.
     pub(crate) fn leave_out(&mut self, failures: &[Failure]) {
         let before = self.nodes.len();
         self.nodes.retain(|node| failures.iter().all(|failure| failure.host != node.host));
@@ -75,7 +75,7 @@ impl Plan {
     }
 }
 
-/// Adds the hosts that it leaves out to `failures`. An error means that nothing can be done.
+/// Plans the setup, and adds the hosts that it leaves out to `failures`. An error means that nothing can be done.
 pub(crate) fn make(
     request: &Request<'_>,
     mut hosts: Vec<(Host, Facts)>,
@@ -157,7 +157,7 @@ pub(crate) fn make(
     Ok(Plan { nodes, replaced, apps, cluster, network: net, architecture, notes, unplaced })
 }
 
-/// Marks the hosts whose daemons have to leave their addresses.
+/// Chooses the cluster's network, and marks the hosts whose daemons have to leave their addresses.
 fn choose_network(
     request: &Request<'_>,
     cluster: Option<&Status>,
@@ -233,7 +233,7 @@ fn make_nodes(
     Ok(nodes)
 }
 
-/// `apps` is `None` if no host can list the cluster's apps.
+/// Adds the steps that remove an app from the hosts. `apps` is `None` if no host can list the cluster's apps.
 fn remove_app(nodes: &mut [Node], name: &str, apps: Option<&[AppSpec]>) -> anyhow::Result<()> {
     let Some(apps) = apps else {
         bail!("cannot tell whether the cluster still has the app {name}"; hint: "check `relupctl app list`")
@@ -260,8 +260,8 @@ pub(crate) fn add_tunnel_steps(plan: &mut Plan, new_ci_keys: Option<&str>) {
     add_tunnel_keys(plan, new_ci_keys);
 }
 
-/// An identity that was made for a single server knows only its address on loopback, and CI's cannot be updated. So that
-/// address keeps leading to a daemon, on every host.
+/// Adds the steps that forward the former loopback address to the daemon, on every host. An identity that was made for a
+/// single server knows only that address, and CI's cannot be updated.
 fn add_forwarding(nodes: &mut [Node]) {
     let former = nodes.iter().find_map(|node| {
         node.leaves_loopback()
@@ -302,12 +302,12 @@ pub(crate) fn add_builder(node: &mut Node) {
     }
 }
 
-/// `build` has the toolchain that was chosen for this builder.
+/// Requires the packages that a build needs. `build` has the toolchain that was chosen for this builder.
 pub(crate) fn add_builder_packages(node: &mut Node, build: &Build, tool: Option<Tool>) {
     node.require_packages(builder::packages(build, tool));
 }
 
-/// Setup never labels an existing node: another label can move any app of the cluster.
+/// Reports that `place` lacks the app's labels. Setup never labels an existing node: a label can move any app.
 fn lacks_labels(spec: &AppSpec, place: &str) -> Message {
     let labels: Vec<String> =
         spec.placement.iter().map(|(key, value)| format!("{key:?} = {value:?}")).collect();
@@ -317,7 +317,7 @@ fn lacks_labels(spec: &AppSpec, place: &str) -> Message {
     )
 }
 
-/// Any operator can apply a spec, so only the project's own decides what root installs.
+/// Reports the hosts that lack an app's packages. Any operator can apply a spec, so root installs only the project's own.
 fn lacks_packages(spec: &AppSpec, nodes: &[Node]) -> Option<Message> {
     let has =
         |node: &Node, package| node.facts.packages.contains(package) || node.packages().contains(package);
@@ -360,7 +360,7 @@ fn add_other_apps(nodes: &mut [Node], apps: &[&AppSpec]) -> Vec<Message> {
     notes
 }
 
-/// A node needs the proxy if any app with `[proxy]` selects it. `own` is the project's spec.
+/// Plans to start the proxy, which a node needs if any app with `[proxy]` selects it. `own` is the project's spec.
 fn add_proxy(node: &mut Node, own: Option<&AppSpec>, others: &[&AppSpec]) {
     let adopted = node.facts.app.setup.as_ref().map(|setup| setup.unit.as_str());
     let apps = own.map(|spec| (spec, adopted)).into_iter().chain(others.iter().map(|spec| (*spec, None)));
@@ -382,7 +382,7 @@ fn add_proxy(node: &mut Node, own: Option<&AppSpec>, others: &[&AppSpec]) {
     }
 }
 
-/// Any operator can apply a spec, so the other apps get only the ports that root has closed for them on some host.
+/// Plans which ports to close. Any operator can apply a spec, so other apps get only those that root closed for them before.
 fn add_closed_ports(nodes: &mut [Node], own: Option<&OwnApp<'_>>, others: &[&AppSpec]) -> Option<Message> {
     let elsewhere = ClosedPorts::from_iter(nodes.iter().flat_map(|node| node.facts.ports.closed.clone()));
     let mut note = None;
@@ -418,7 +418,7 @@ fn add_closed_ports(nodes: &mut [Node], own: Option<&OwnApp<'_>>, others: &[&App
     note
 }
 
-/// A release runs on only one architecture.
+/// Returns the hosts' architecture, and fails if they differ. A release runs on only one architecture.
 fn architecture(hosts: &[(Host, Facts)]) -> anyhow::Result<String> {
     let [(first, facts), others @ ..] = hosts else { bail!("no host can be set up") };
     if let Some((other, different)) =

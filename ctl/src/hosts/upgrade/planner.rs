@@ -121,7 +121,7 @@ pub(crate) fn next_step(view: &ClusterView, new: &NewRelupd) -> UpgradeStep {
     }
 }
 
-/// Learners, then voters, then the leader; by name within each.
+/// Returns the next node to upgrade: learners, then voters, then the leader; by name within each.
 fn next_node<'v>(view: &'v ClusterView, new: &NewRelupd) -> Option<&'v AskedNode> {
     let old = view.nodes.iter().filter(|node| runs_other(node, new));
     old.min_by_key(|node| (node.leads, node.votes, &node.name))
@@ -188,7 +188,7 @@ fn check_all_reachable(view: &ClusterView) -> Result<(), Message> {
     Ok(())
 }
 
-/// Temporary conditions: an election, a daemon that is catching up, or a running installer.
+/// Returns a temporary condition to wait for: an election, a daemon that is catching up, or a running installer.
 fn reason_to_wait(view: &ClusterView) -> Option<String> {
     if !view.nodes.iter().any(|node| node.leads) {
         return Some("no leader has been elected yet".to_owned());

@@ -154,7 +154,7 @@ pub(super) async fn run(command: Command, session: &Session, scope: &Scope) -> a
     Ok(())
 }
 
-/// An app can get secrets before its first spec, so the cluster cannot catch a mistyped name.
+/// Checks the app's name. An app can get secrets before its first spec, so the cluster cannot catch a mistyped one.
 async fn check_app(session: &Session, app: &str, scope: &Scope) -> anyhow::Result<()> {
     let neighbors = scope.project.iter().flat_map(Project::neighbors);
     let others = neighbors.filter_map(|spec| spec.app(scope.global.environment()));
