@@ -77,7 +77,7 @@ fn hosts_without_proxy(app: &v1::App) -> Vec<&str> {
     names
 }
 
-/// Empty for an app that serves no HTTP, as far as relupd knows.
+/// Formats the app's request rate. Empty for an app that serves no HTTP, as far as relupd knows.
 fn requests_text(app: &v1::App) -> String {
     let Some(traffic) = &app.traffic else {
         return if app.url.is_empty() { String::new() } else { "unknown".to_owned() };
@@ -107,7 +107,7 @@ fn latency_text(traffic: &v1::SiteTraffic) -> Option<String> {
     Some(format!("median {}, p95 {}", human::millis(traffic.p50_ms?), human::millis(traffic.p95_ms?)))
 }
 
-/// `r7 to 1.4.0, completed 2 h ago`
+/// Formats a rollout in one line, such as `r7 to 1.4.0, completed 2 h ago`.
 fn rollout_line(rollout: &v1::RolloutSummary, now: Timestamp) -> String {
     let phase = human::phase(rollout.phase());
     let progress = match &rollout.ended_at {
@@ -129,7 +129,7 @@ fn hosts_table(nodes: &[v1::Node], now: Timestamp) -> String {
     table.text()
 }
 
-/// A host has no public address behind NAT, or if `setup` has not seen it.
+/// Formats a host's address. A host has no public address behind NAT, or if `setup` has not seen it.
 fn address_text(node: &v1::Node) -> String {
     match node.address.rsplit_once(':') {
         Some((private, _port)) if node.public_addresses.is_empty() => format!("{private} (private)"),

@@ -20,7 +20,7 @@ pub(super) fn outdated_values(inputs: Inputs<'_>) -> Vec<RestartCause> {
     shapes.filter_map(|(index, change)| held_shape(inputs, index, change)).collect()
 }
 
-/// A changed shape matters if something holds it and will not convert it, or might hold it.
+/// Returns a restart cause if something holds this changed shape and will not convert it, or might hold it.
 fn held_shape(inputs: Inputs<'_>, index: usize, change: &ShapeChange) -> Option<RestartCause> {
     let Inputs { changes, vm, .. } = inputs;
     if change.is_accepted(inputs.accepted) {

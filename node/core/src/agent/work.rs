@@ -100,7 +100,7 @@ impl Work {
         std::mem::take(&mut self.prompts_health)
     }
 
-    /// Call this when an input has changed or `due` has passed.
+    /// Decides whether to keep or replace the current task. Call this when an input has changed or `due` has passed.
     pub fn look(&mut self, snapshot: &Snapshot) -> NextTask {
         let now = snapshot.now;
         match &mut self.current {
@@ -174,7 +174,7 @@ impl Work {
         self.decide_after(None, snapshot)
     }
 
-    /// `confirmed` is the action that a leader has just confirmed.
+    /// Decides on the next task. `confirmed` is the action that a leader has just confirmed.
     fn decide_after(&mut self, confirmed: Option<&Action>, snapshot: &Snapshot) -> NextTask {
         let now = snapshot.now;
         self.core.refresh(snapshot);

@@ -16,17 +16,17 @@ pub const LEAST_IN_CHANGED_CODE: u64 = 6;
 type Bar = (u64, f64);
 pub(super) const IN_CHANGED_CODE: Bar = (LEAST_IN_CHANGED_CODE, 1e-4);
 const ELSEWHERE: Bar = (10, 1e-6);
-/// From here on, the bake is extended.
+/// The bar from which a crash extends the bake.
 pub(super) const SUSPICIOUS: Bar = (3, 0.1);
 
-/// A crash this many times as frequent as one that it replaces is not the same one.
+/// The limit for a renamed crash. One that is this many times as frequent as the crash that it replaces is not the same one.
 const MORE_THAN_RENAMED: f64 = 2.0;
 
 /// The time that other nodes get to notice an outage. Their requests may first wait for a timeout.
 const OUTAGE_SPREADS: Duration = Duration::from_secs(5);
 
-/// This many crashes at the load fail a node even if the processes are not known to be long-lived: they may have started
-/// after a boot, or the VM may have the collector of 0.3.0. Later, this many long-lived ones do in any code.
+/// The size of a large burst. At the load, it fails a node even if the processes are not known to be long-lived: they may
+/// have started after a boot, or the VM may have the collector of 0.3.0. Later, this many long-lived ones do in any code.
 const LARGE_BURST: u64 = 32;
 
 /// The bake waits this long to see whether a crash outlasts a brief outage.
@@ -57,7 +57,7 @@ impl<'r> Reference<'r> {
         self.totals.span >= SHORTEST_BASELINE
     }
 
-    /// Without the time since this crash began during the rollout, which cannot show that it is new.
+    /// Sums the baselines, without the time since this crash began during the rollout, which cannot show that it is new.
     pub(super) fn totals_before(&self, signature: &Signature) -> Rates {
         self.baselines.iter().fold(Rates::default(), |sum, one| sum.plus(one.totals_before(signature)))
     }
@@ -82,7 +82,7 @@ impl<'r> Reference<'r> {
         self.history.had(signature) || trial.peers.values().any(|peer| peer.earlier.contains(signature))
     }
 
-    /// A baseline with many rare crashes has probably missed about as many, and each is another chance to be wrong.
+    /// Estimates how many crashes the baseline missed: about as many as its rare ones. Each is another chance to be wrong.
     pub(super) fn unseen_crashes(&self) -> f64 {
         1.0 + self.signatures().filter(|signature| self.count(signature) == 1).count() as f64
     }
@@ -124,7 +124,7 @@ pub(super) fn count_spreading(trial: &Trial, reference: &Reference<'_>) -> u64 {
     trial.crashes.iter().filter(|(signature, _)| spreads(signature)).map(|(_, seen)| seen.count).sum()
 }
 
-/// Those without a caveat come first, then the most frequent.
+/// Returns the trial's crashes that the gate reports. Those without a caveat come first, then the most frequent.
 pub(super) fn new_crashes(trial: &Trial, reference: &Reference<'_>) -> Vec<Judged> {
     let candidates = trial.crashes.iter().filter(|(signature, _)| signature.cause != Cause::Shutdown);
     let mut found: Vec<_> =
@@ -133,7 +133,7 @@ pub(super) fn new_crashes(trial: &Trial, reference: &Reference<'_>) -> Vec<Judge
     found
 }
 
-/// `None` if the baseline makes it plausible.
+/// Judges one crash of the trial. `None` if the baseline makes it plausible.
 fn judge(
     trial: &Trial,
     reference: &Reference<'_>,
@@ -267,8 +267,8 @@ fn repetition(
     })
 }
 
-/// An outage can start at any time, so the past cannot rule it out. Only untouched nodes can, by serving enough requests
-/// without this crash during the same period.
+/// Whether untouched nodes served enough requests without this crash during the same period. Only that can rule out an
+/// outage. The past cannot, because an outage can start at any time.
 fn is_only_here(trial: &Trial, signature: &Signature, seen: &Occurrences) -> bool {
     if trial.has_begun_on_a_peer(signature) {
         return false;

@@ -11,13 +11,13 @@ use crate::spec::{GateAction, Signal};
 use crate::state::rollout::finding::{Finding, Observed, Outage, QueryResult, Requests};
 use std::time::Duration;
 
-/// One bug often has several signatures, and the state keeps the warnings of every node.
+/// The most new crashes to list. One bug often has several signatures, and the state keeps the warnings of every node.
 const LISTED_CRASHES: usize = 3;
 
 /// However short a bake is, it waits this long for a judgement of what happened at the load.
 pub(crate) const FIRST_JUDGEMENT_WITHIN: Duration = Duration::from_secs(8);
 
-/// For a shorter time, requests that are merely under way can look like an outage.
+/// How long a suspected outage must last to get a warning. Until then, requests that are merely under way can look like one.
 const WORTH_A_WARNING: Duration = HANG;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct Judgement {
 }
 
 impl Judgement {
-    /// `age` is the time since the trial began.
+    /// Judges a trial by its gates. `age` is the time since the trial began.
     pub(super) fn of(trial: &Trial, history: &History, age: Duration) -> Self {
         let rollout = trial.subject.rollout;
         let mut judgement = Self {
@@ -105,7 +105,7 @@ impl Judgement {
         }
     }
 
-    /// Returns the signal whose rate needs no finding of its own, because the outage covers it.
+    /// Adds the finding for an outage, if any. Returns the signal whose rate needs no finding, because the outage covers it.
     fn add_outage(&mut self, trial: &Trial, before: Rates, new_crashes: u64) -> Option<Signal> {
         let rate = suspected(trial, before, new_crashes)?;
         let (signal, gates) = (rate.signal, &trial.subject.gates);
@@ -125,7 +125,7 @@ impl Judgement {
         (gates.action(signal) != GateAction::Fail).then_some(signal)
     }
 
-    /// Requests that cannot be counted never hold up a bake.
+    /// Applies `min_requests`, and warns of missing telemetry. Requests that cannot be counted never hold up a bake.
     fn add_requests(&mut self, trial: &Trial) {
         let (gates, served) = (&trial.subject.gates, trial.rates.requests);
         let wanted = gates.min_requests;
@@ -165,7 +165,7 @@ impl Judgement {
     }
 }
 
-/// Counts with a gap are unknown, because they would look better than they were.
+/// Sums up the trial's requests and crashes. Counts with a gap are unknown, because they would look better than they were.
 fn observed(trial: &Trial) -> Observed {
     let (span, health_checks) = (trial.rates.span.saturating_sub(trial.loaded_at), trial.rates.health_checks);
     let is_complete = trial.sees_requests.is_some() && trial.lost.is_none() && !trial.has_gap;

@@ -11,7 +11,7 @@ use std::time::Duration;
 const LEAST: u64 = 5;
 const LEVEL: f64 = 1e-4;
 
-/// With little traffic, even this few 5xx responses hold the bake.
+/// The count and the probability of chance at which 5xx responses hold the bake. With little traffic, even this few do.
 const SUSPICIOUS: (u64, f64) = (2, 0.01);
 
 /// How long, and how often, requests must keep failing once the tolerated time is over. Until then, the first good
@@ -76,7 +76,7 @@ fn still_fails(late: &Rates) -> bool {
     late.span >= ERRORS_FOR.0 && has_errors && late.unanswered() > late.answered()
 }
 
-/// The same for requests that get no response. `here` is the whole outage.
+/// Whether most requests get no response in the part of an outage that is not tolerated. `here` is the whole outage.
 fn still_hangs(here: &Rates, late: &Rates, reference: &Rates) -> bool {
     let is_most = |failed: u64| failed >= LEAST && failed > late.answered();
     // Downloads and uploads stay open too, but then other requests are answered as usual.

@@ -12,14 +12,14 @@ use crate::state::webhook::alert::Alert;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
-/// Longer than the restart of a daemon or an app.
+/// How long a problem must last by default to become an alert. Longer than the restart of a daemon or an app.
 const RAISE_AFTER: SignedDuration = SignedDuration::from_secs(15);
 
-/// A node renews its certificate 15 days before it expires.
+/// How long before a node's certificate expires the alert is raised. A node renews it 15 days before it expires.
 const NODE_NOTICE: SignedDuration = SignedDuration::from_hours(7 * 24);
 const OPERATOR_NOTICE: SignedDuration = SignedDuration::from_hours(30 * 24);
 
-/// Causes come from gossip, and are stored in the state.
+/// The maximum length of a cause, in bytes. Causes come from gossip, and are stored in the state.
 const MAX_CAUSE: usize = 300;
 
 /// What a reachable node gossips.

@@ -7,7 +7,7 @@ use crate::state::webhook::alert::{Alert, AlertStart};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A problem that returns sooner is still the same incident.
+/// How long a problem must be gone before its alert ends. A problem that returns sooner is still the same incident.
 const CLEAR_AFTER: SignedDuration = SignedDuration::from_mins(2);
 
 /// Since when each alert has differed between the state and the present. Only the leader has this.

@@ -23,12 +23,12 @@ pub struct Skips {
 /// A node is idle if the busiest one has this many times its requests. Hosts behind a load balancer keep their order.
 const IDLE_RATIO: u64 = 4;
 
-/// Fewer requests than this are as likely to come from a scanner as from visitors.
+/// The fewest requests that make a node busy. Fewer are as likely to come from a scanner as from visitors.
 const MIN_REQUESTS: u64 = 10;
 
 impl Draft {
-    /// Gates cannot judge a canary without requests. `requests` has the recent ones of each node that could count them.
-    /// Call [`Self::arranged`] afterwards.
+    /// Moves idle nodes to the end, because gates cannot judge a canary without requests. `requests` has the recent ones of
+    /// each node that could count them. Call [`Self::arranged`] afterwards.
     #[must_use]
     pub fn with_idle_nodes_last(mut self, requests: &BTreeMap<NodeId, u64>) -> Self {
         let most = self.steps.iter().filter_map(|step| requests.get(&step.node)).copied().max().unwrap_or(0);

@@ -192,7 +192,7 @@ fn steps(state: &ClusterState, app: &App, goal: &Goal, target: &Target<'_>) -> V
     steps
 }
 
-/// Skipped steps must come last.
+/// Marks the first steps as the canary. Skipped steps must come last.
 pub(super) fn mark_canary(app: &App, steps: &mut [PlanStep]) {
     let nodes = steps.iter().filter(|step| step.skip.is_none()).count();
     let canaries = usize::try_from(app.spec.upgrade.canary).unwrap_or(usize::MAX);
@@ -269,7 +269,7 @@ fn found_release<'a>(state: &'a ClusterState, app: &App) -> Result<&'a ReleaseRe
     }
 }
 
-/// With the `hot` policy, a plan that changes the version must not restart the app for changed settings.
+/// Rejects a plan that changes the version and restarts the app for changed settings, if the policy is `hot`.
 fn refuse_settings_by_hot_upgrade(app: &App, goal: &Goal, steps: &[PlanStep]) -> Result<(), Rejection> {
     let Goal::Version(version) = goal else { return Ok(()) };
     let changed = steps.iter().find_map(|step| match &step.because {
@@ -309,7 +309,7 @@ fn placed<'a>(state: &'a ClusterState, app: &App) -> impl Iterator<Item = &'a No
     nodes.into_iter()
 }
 
-/// `None` if the node is already at the target, or must first end a trial or finish a pending rollback or commit.
+/// Plans a node's step. `None` if it is at the target, or must first end a trial or finish a pending rollback or commit.
 fn step_to(state: &ClusterState, app: &App, node: NodeId, target: &Target<'_>) -> Option<PlanStep> {
     let instance = app.instances.get(&node).filter(|instance| is_free(instance))?;
     let from = comes_from(state, app, instance);
@@ -410,7 +410,7 @@ fn is_free(instance: &Instance) -> bool {
     !instance.must_revert_or_commit() && !is_on_trial(instance)
 }
 
-/// If a node is still on trial after its rollout has ended, its starting version is ambiguous, so an operator must end
+/// Fails if a node is still on trial after its rollout has ended. Its starting version is ambiguous, so an operator must end
 /// the trial first.
 fn refuse_trials(state: &ClusterState, app: &App) -> Result<(), Rejection> {
     let mut nodes = nodes_by_name(state, app);
@@ -522,7 +522,7 @@ fn waits_for_health(app: &App, instance: &Instance) -> bool {
     instance.healthy != Some(true) && !needs_fix
 }
 
-/// Without an observation, the node's state is unknown. A pending order takes priority.
+/// Whether the node has an observation, without which its state is unknown, and no order, which would take priority.
 const fn observed_without_order(instance: &Instance) -> bool {
     instance.observed.is_some() && instance.assignment.is_none()
 }

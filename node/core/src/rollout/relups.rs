@@ -10,7 +10,7 @@ use crate::state::rejection::Rejection;
 use crate::state::release::{ReleaseRecord, RevisionId};
 use crate::state::rollout::{Because, PlanStep, RelupBack};
 
-/// Distribution runs these libraries' code in `kernel` processes, which their appups do not cover.
+/// The libraries that TLS distribution uses. It runs their code in `kernel` processes, which their appups do not cover.
 const TLS_LIBRARIES: [&str; 4] = ["ssl", "crypto", "public_key", "asn1"];
 
 /// Whether the upgrade can be hot, and the reason that the plan shows.

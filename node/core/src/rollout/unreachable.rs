@@ -6,7 +6,7 @@ use crate::state::rollout::Phase;
 use crate::state::rollout::kind::RolloutKind;
 use std::time::Duration;
 
-/// Longer than a restart of a daemon.
+/// How long a node must be silent to count as dead. Longer than a restart of a daemon.
 const DEAD_AFTER: Duration = Duration::from_secs(15);
 
 /// After how much silence the rollout gives up on a node, and how. `None` if `progress_deadline` and the spec's

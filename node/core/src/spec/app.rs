@@ -191,7 +191,7 @@ pub struct HealthCheck {
     pub probe: Probe,
 }
 
-/// The strings may use node variables.
+/// What a health check tests. The strings may use node variables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Probe {
     /// A GET request. The response must have this status and match the regular expression `body`.

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-/// Holds a [`Listening`]. As a variable it is part of the revision, so a rollback restores it.
+/// The variable that holds a [`Listening`]. As a variable it is part of the revision, so a rollback restores it.
 pub const LISTEN_VARIABLE: &str = "RELUPD_LISTEN";
 
 /// Passes the descriptor of the listening socket to the app.
@@ -124,7 +124,7 @@ pub struct Acme {
     pub profile: Option<String>,
 }
 
-/// `restart = "overlap"`.
+/// The settings of `restart = "overlap"`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overlap {
     /// How long the old instance may keep its connections.

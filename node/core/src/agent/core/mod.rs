@@ -34,7 +34,7 @@ pub const REDECIDE_EVERY: Duration = Duration::from_secs(1);
 /// An app that stays up for this long has started successfully, so its next start is not delayed.
 const STAYS_UP: Duration = Duration::from_secs(30);
 
-/// Longer than an election, and longer than the interval between two quorum checks.
+/// How long a silent leader still counts as present. Longer than an election, and than the interval between quorum checks.
 const LEADER_SILENT_AFTER: Duration = Duration::from_secs(60);
 
 /// A persistent problem is logged again after this time, so that it appears near the end of the log.
@@ -353,7 +353,7 @@ impl Core {
         }
     }
 
-    /// No leader proved its quorum. Returns the time of the next attempt.
+    /// Records that no leader proved its quorum. Returns the time of the next attempt.
     pub fn quorum_failed(&mut self, now: Monotonic) -> Option<Monotonic> {
         self.backoff.failed(Kind::Cluster, now);
         self.backoff.blocked(Kind::Cluster, now)
@@ -373,12 +373,12 @@ impl Core {
         self.entry = entry;
     }
 
-    /// The ledger could not be written, so the effect does not start.
+    /// Records a failure to write the ledger, which delays the next try. The effect does not start.
     pub fn not_noted(&mut self, effect: &Effect, now: Monotonic) {
         self.backoff.failed(Kind::of_effect(effect), now);
     }
 
-    /// An effect finished or was interrupted, which invalidates earlier observations.
+    /// Discards earlier observations, which are invalid once an effect has finished or was interrupted.
     pub fn acted(&mut self) {
         self.observation = None;
         self.memory.unknown_observations = 0;

@@ -92,8 +92,8 @@ fn begin(input: &Input<'_>, order: &Ordered<'_>) -> Action {
     }
 }
 
-/// The VM has changed since it was checked. The restart is checked like a planned one, and the cluster records the new
-/// method before the node acts on it.
+/// Switches a hot upgrade or an overlap to a restart, because the VM has changed since it was checked. The restart is
+/// checked like a planned one, and the cluster records the new method before the node acts on it.
 fn switch_to_restart(input: &Input<'_>, order: &Ordered<'_>, reason: &str) -> Action {
     switch_to(situation(input, order), input, order, reason)
 }
@@ -139,7 +139,7 @@ fn switch_to(situation: Situation, input: &Input<'_>, order: &Ordered<'_>, reaso
     }
 }
 
-/// After a reboot the old version may not be up yet. That says nothing about the new one.
+/// Whether the old version only needs a start. It may not be up yet after a reboot, which says nothing about the new one.
 fn is_merely_down(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation) -> bool {
     let is_on_from =
         seen.permanent.is_some() && seen.permanent.as_ref() == order.from() && !seen.condition.is_torn();
@@ -296,8 +296,8 @@ fn drain(input: &Input<'_>, order: &Ordered<'_>, boot: &BootNonce, healthy: bool
     }
 }
 
-/// Unless the spec says what to do, a process that does not leave old code is ended by a restart into the new release.
-/// That has to be decided while the node still counts against the batch. `None` if nothing is left to wait for.
+/// Waits for processes to leave old code, then restarts into the new release, unless the spec says what to do. That has to
+/// be decided while the node still counts against the batch. `None` if nothing is left to wait for.
 fn restart_if_stuck(
     input: &Input<'_>,
     order: &Ordered<'_>,
@@ -368,8 +368,8 @@ fn suspended_too_long(order: &Ordered<'_>, trial: &Trial) -> Option<Cause> {
     longest.is_none_or(|longest| longest > limit).then_some(Cause::Suspended { longest, limit })
 }
 
-/// A success report needs an observation from after `from`, because health checks do not detect modules that were
-/// loaded from outside relupd.
+/// Reports `verdict` once an observation from after `from` shows the new version. Health checks alone do not detect modules
+/// that were loaded from outside relupd.
 fn observe_then_report(input: &Input<'_>, order: &Ordered<'_>, from: Monotonic, verdict: Report) -> Action {
     let seen = if input.observed_at.is_some_and(|at| at >= from) { known(input) } else { None };
     match seen.map(|seen| up(&seen.running)) {

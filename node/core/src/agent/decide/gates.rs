@@ -45,8 +45,8 @@ pub fn activity(input: &Input<'_>) -> Activity {
     }
 }
 
-/// Only something new is judged, and only until the decision to commit. A rollback or a catch-up restores what has run
-/// before, and undoing it would not help.
+/// Whether the gates judge this trial. Only something new is judged, and only until the decision to commit. A rollback or a
+/// catch-up restores what has run before, and undoing it would not help.
 fn is_judged(input: &Input<'_>, order: &Ordered<'_>) -> bool {
     let (Some(rollout), Some(from)) = (order.rollout, &order.assignment.from) else { return false };
     let (app, to) = (input.app, &order.assignment.to);

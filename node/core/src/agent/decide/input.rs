@@ -75,7 +75,7 @@ pub(crate) fn known<'a>(input: &Input<'a>) -> Option<&'a Observation> {
 /// The number of consecutive unknown observations after which the agent stops waiting for a better one.
 const OBSERVATIONS: u32 = 5;
 
-/// Observations of a VM that is not connected end at once, and a VM redials a restarted daemon only once a second.
+/// The time that a VM gets to reconnect. Until it does, observations end at once, and it redials only once a second.
 const RECONNECTS_WITHIN: Duration = Duration::from_secs(5);
 
 /// Whether observing again is unlikely to tell what is running. False until the first observation after an effect.
@@ -242,7 +242,7 @@ impl<'a> Ordered<'a> {
         }
     }
 
-    /// An action that takes the running app down waits for the node's turn.
+    /// Returns `action` if the node has its turn, or else asks or waits for the turn. Taking the running app down needs one.
     pub(crate) fn in_turn(&self, action: Action) -> Action {
         match self.step.and_then(Step::turn) {
             Some(Turn::Given) => action,
@@ -282,7 +282,7 @@ impl<'a> Ordered<'a> {
             )
     }
 
-    /// Reads the state, because the last report may be outdated.
+    /// Whether the node reported that it cannot fetch. Reads the state, because the last report may be outdated.
     pub(crate) const fn reported_cannot_fetch(&self) -> bool {
         matches!(self.step, Some(Step::Preparing { cannot_fetch: Some(_), .. }))
     }
@@ -329,8 +329,8 @@ pub(crate) fn announcement(input: &Input<'_>, seen: &Observation) -> Option<Acti
     announcement_with(input, seen, None)
 }
 
-/// Also reports what the gates have observed, unless the cluster already has that. It changes with every sample, so
-/// it is reported only once.
+/// Reports a changed observation, and what the gates have observed unless the cluster already has that. The latter changes
+/// with every sample, so it is reported only once.
 pub(crate) fn announcement_with(
     input: &Input<'_>,
     seen: &Observation,

@@ -125,8 +125,8 @@ fn next_strategy(
     }
 }
 
-/// On a slow host, the old version can take longer to boot than the driver waits. Another restart would never let it
-/// finish. A version that was failing before gets less time, because its fix is waiting for this rollout to end.
+/// Whether the restarted old version may still be booting. On a slow host, that can take longer than the driver waits, and
+/// another restart would never let it finish. A version that was failing gets less time, as its fix waits for this rollout.
 fn may_be_booting(input: &Input<'_>, order: &Ordered<'_>) -> bool {
     let time = recovery_time(order);
     let time = if order.failing.is_some() { time.min(GRACE) } else { time };
@@ -278,8 +278,8 @@ fn is_reported(input: &Input<'_>, order: &Ordered<'_>) -> bool {
         || order.rollout.and_then(|rollout| rollout.nodes.get(&input.node)).is_some_and(|node| node.orphaned)
 }
 
-/// With `per-node`, a commit order applies to this node only and is not a cluster-wide decision. With `at-end`, such an
-/// order exists only after [`Ordered::is_decided`], and the rollout may have halted since.
+/// Whether the spec has `permanent = "per-node"`. A commit order then applies to this node only and is not a cluster-wide
+/// decision. With `at-end`, such an order exists only after [`Ordered::is_decided`], and the rollout may have halted since.
 fn is_per_node(order: &Ordered<'_>) -> bool {
     order.spec.upgrade.permanent == Permanent::PerNode
 }
