@@ -208,7 +208,7 @@ impl Process for ErlangDriver {
         self.vm.link.contact()
     }
 
-    /// Under TLS distribution a VM listens on the address that its host had when it started.
+    /// Returns the host's old address if the VM still uses it. Under TLS distribution a VM keeps its address from boot.
     async fn former_address(&self, current: IpAddr) -> Result<Option<IpAddr>> {
         let bound = self.app_vm.tls_address().await?.filter(|bound| *bound != current);
         Ok(self.service.former_address(self.settings.app.as_str()).await?.or(bound))

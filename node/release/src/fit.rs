@@ -6,8 +6,8 @@ use crate::manifest::{EntryKind, Manifest};
 use crate::saved::misleading;
 use crate::terms::{Term, TermError, consult_one};
 
-/// relupd's in-VM module is compiled with this OTP version. OTP only promises that the next two can load it, and
-/// `libraries.toml` of the analysis has the newest version that was tested.
+/// The oldest supported OTP version, which compiles relupd's in-VM module. OTP only promises that the next two can load that
+/// module, and `libraries.toml` of the analysis has the newest version that was tested.
 pub const OLDEST_OTP: u32 = 25;
 
 /// The programs that start a runtime system.

@@ -153,7 +153,7 @@ impl Entry {
         encode(raised.max(format), self)
     }
 
-    /// `reads` is the newest format that this daemon supports.
+    /// Decodes a log entry. `reads` is the newest format that this daemon supports.
     pub fn decode(bytes: &[u8], reads: Format) -> Result<Self, DecodeError> {
         decode("a log entry", bytes, reads)
     }
@@ -165,7 +165,7 @@ impl ClusterState {
         encode(self.format, self)
     }
 
-    /// `reads` is the newest format that this daemon supports.
+    /// Decodes a snapshot. `reads` is the newest format that this daemon supports.
     pub fn decode(bytes: &[u8], reads: Format) -> Result<Self, DecodeError> {
         decode("a snapshot", bytes, reads)
     }
@@ -176,7 +176,7 @@ impl ClusterState {
         self.recent.back().map(|(id, _)| *id)
     }
 
-    /// Equal on all nodes at the same log index (S8).
+    /// Returns the digest of the encoded state. It is equal on all nodes at the same log index (S8).
     #[must_use]
     pub fn digest(&self) -> Digest {
         Digest::of(&self.encode())

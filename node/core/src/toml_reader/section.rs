@@ -173,7 +173,7 @@ impl<'t, 'p> Section<'t, 'p> {
         finite
     }
 
-    /// `None` if the key is missing or is not a list of numbers in range. The caller reports the error.
+    /// Reads a list of integers. `None` if the key is missing or is not such a list in range. The caller reports the error.
     pub fn integers(&mut self, key: &'static str, allowed: RangeInclusive<u16>) -> Option<Vec<u16>> {
         let DeValue::Array(array) = self.take(key)? else { return None };
         let number = |item: &DeValue<'_>| {
@@ -185,7 +185,7 @@ impl<'t, 'p> Section<'t, 'p> {
         array.iter().map(|item| number(item.get_ref())).collect()
     }
 
-    /// `None` if the key is missing.
+    /// Reads a list of strings. `None` if the key is missing.
     pub fn strings(&mut self, key: &'static str) -> Option<Vec<String>> {
         let expected = "a list of strings, e.g. [\"a\", \"b\"]";
         let array = match self.take(key)? {

@@ -51,7 +51,7 @@ pub(super) fn unhealthy_remedy(rollout: &Rollout, state: &ClusterState) -> Strin
     }
 }
 
-/// For a rollout that was rolled back because a failing node did not recover: that node, the problem and the remedy.
+/// Returns the node, the problem and the remedy, if the rollout was rolled back because a failing node did not recover.
 #[must_use]
 pub fn still_failing(rollout: &Rollout, state: &ClusterState) -> Option<(NodeId, String, String)> {
     let Phase::Reverted { reason: HaltReason::NodeFailed { node, .. } | HaltReason::NoProgress { node, .. } } =

@@ -8,7 +8,7 @@ use crate::state::ClusterState;
 use crate::state::rollout::kind::RolloutKind;
 use crate::state::rollout::{Phase, Rollout};
 
-/// For a rollout whose failure suggests stale state: the node, the problem and the remedy.
+/// Returns the node, the problem and the remedy, if the rollout's failure suggests stale state.
 #[must_use]
 pub fn stale_state(rollout: &Rollout, state: &ClusterState) -> Option<(NodeId, String, String)> {
     let node = suspect(state, rollout)?;

@@ -150,8 +150,8 @@ pub trait Preflight: Send + Sync {
     /// Checks a transition whose target is placed.
     async fn preflight(&self, transition: &Transition) -> Result<Vec<Check>, DriverError>;
 
-    /// The same for a target with this environment. A driver stays open when only the settings change, so the
-    /// spec that it was opened with may have another.
+    /// Checks a transition whose target is placed and has this environment. A driver stays open when only the settings
+    /// change, so the spec that it was opened with may have another.
     async fn preflight_with(
         &self,
         transition: &Transition,
@@ -210,7 +210,7 @@ pub trait Process: Send + Sync {
 
     fn liveness(&self) -> watch::Receiver<Liveness>;
 
-    /// It never changes for an app that the daemon cannot ping.
+    /// Watches whether the instance responds to pings. The value never changes for an app that the daemon cannot ping.
     fn contact(&self) -> watch::Receiver<Contact> {
         watch::Sender::default().subscribe()
     }
@@ -329,7 +329,7 @@ pub trait SettingsSource: Send + Sync {
         BTreeSet::new()
     }
 
-    /// Called when the app runs with these settings, so that their health checks apply.
+    /// Reports that the app runs with these settings, so that their health checks apply.
     fn runs_with(&self, _settings: SettingsId) {}
 
     fn observed(&self, _observation: &Observation) {}

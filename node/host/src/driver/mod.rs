@@ -30,7 +30,7 @@ use std::sync::Arc;
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio_util::sync::DropGuard;
 
-/// The steps that install, start, stop or remove something are reachable only through a [`Locked`] reference.
+/// The driver of one app. Only a [`Locked`] reference reaches the steps that install, start, stop or remove something.
 pub struct Driver {
     pub files: Arc<dyn ReleaseFiles>,
     pub checks: Arc<dyn Preflight>,
@@ -93,7 +93,7 @@ impl Driver {
         Locked { part: &*self.store, _step: None, _lock: self.lock.lock().await }
     }
 
-    /// For cleanup, which should not wait for a step that may take minutes.
+    /// Locks the release store if the driver is free. Cleanup should not wait for a step that may take minutes.
     pub fn try_store(&self) -> Option<Locked<'_, dyn ReleaseStore>> {
         Some(Locked { part: &*self.store, _step: None, _lock: self.lock.try_lock().ok()? })
     }
@@ -189,7 +189,7 @@ impl Driver {
         self.steps.verify(transition).await
     }
 
-    /// Takes no lock, because it may take as long as the app's clients do.
+    /// Waits until the old instance has no connections. Takes no lock, because it may take as long as the app's clients do.
     pub async fn drain_old(&self) -> Result<(), DriverError> {
         self.steps.overlap()?.drain_old().await
     }

@@ -48,7 +48,7 @@ pub fn prepare_run_directory(
     Ok(user.map_or_else(|| rustix::process::geteuid().as_raw(), |user| user.uid))
 }
 
-/// Only relupd may write there. The app's group may reach the socket and read the trial file.
+/// Creates the run directory, where only relupd may write. The app's group may reach the socket and read the trial file.
 fn create_run_directory(path: &Path, user: Option<&AppUser>) -> Result<(), DriverError> {
     let io = |source| DriverError::Io { what: "create the run directory", path: path.to_owned(), source };
     ensure_directory(path.parent().unwrap_or(path), 0o711).map_err(io)?;
@@ -85,7 +85,7 @@ pub async fn foreign_vm(root: &Path, state: &ServiceState) -> Result<Option<Fore
     })
 }
 
-/// A marker in the release root. The app's unit starts at boot, before the daemon could keep the app stopped.
+/// The marker of a stopped app in its release root. The app's unit starts at boot, before the daemon could keep it stopped.
 const STOPPED: &str = ".stopped";
 
 /// The marker of a permanently stopped app. It names the app, because another one may reuse the release root.
@@ -102,7 +102,7 @@ pub fn is_retired(root: &Path, app: &AppName) -> bool {
     retired_marker(root, app).exists() && matches!(root.join(STOPPED).try_exists(), Ok(false))
 }
 
-/// Call this after all of the app's processes have exited.
+/// Marks the app as stopped in its release root. Call this after all of the app's processes have exited.
 pub async fn mark_stopped(root: &Path, app: &AppName) -> Result<(), DriverError> {
     // Another app that starts from this root removes the first marker.
     let marks = [root.join(STOPPED), retired_marker(root, app)];

@@ -27,7 +27,7 @@ pub fn used_by(pid: u32) -> Option<u64> {
     (resident > 0).then(|| resident * procfs::page_size())
 }
 
-/// What the kernel enforces on the process's control group, which may be `u64::MAX`. `None` if it cannot limit it.
+/// Returns the memory limit of the process's control group, which may be `u64::MAX`. `None` if the kernel cannot limit it.
 #[must_use]
 pub fn limit_of(pid: u32) -> Option<u64> {
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup"))

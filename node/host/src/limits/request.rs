@@ -30,13 +30,13 @@ impl Limits {
         Self { memory: app.spec.memory_max, denied_ports: &taken - &slot_ports(app) }
     }
 
-    /// In bytes.
+    /// Returns the memory limit on this host, in bytes.
     #[must_use]
     pub fn memory_here(&self) -> Option<u64> {
         Some(self.memory?.on_host_with(memory::total()?))
     }
 
-    /// Reports no error, because root reads a file that could be a link to one that the daemon must not see.
+    /// Reads the app's limits. Reports no error, because root reads a file that could link to one the daemon must not see.
     #[must_use]
     pub fn read(app: &AppName) -> Option<Self> {
         serde_json::from_str(&permit::read(&file(app)).ok()??).ok()
@@ -47,12 +47,12 @@ impl Limits {
     }
 }
 
-/// relupd-limits@.service names this file too.
+/// Returns the path of the app's limits file. relupd-limits@.service names this file too.
 fn file(app: &AppName) -> PathBuf {
     format!("/var/lib/relupd/{app}.limits").into()
 }
 
-/// Those of the spec, and those of the revision that still runs.
+/// Returns the ports of the app's slots: those of the spec, and those of the revision that still runs.
 fn slot_ports(app: &App) -> BTreeSet<u16> {
     let running = app.current.as_ref().and_then(|current| app.deployed_settings(current.settings));
     let specs = running.into_iter().chain([&app.spec]);

@@ -140,8 +140,8 @@ impl Process for RestartDriver {
         self.liveness.subscribe()
     }
 
-    /// Another user's environment is unreadable, and some programs overwrite their own. In those cases the pointers are
-    /// reliable: every start follows them, and the app is stopped before they change for its version.
+    /// Reads the settings id from the process's environment. If that is another user's or was overwritten, uses the
+    /// pointers: every start follows them, and the app is stopped before they change for its version.
     async fn started_with(&self) -> Result<SettingsId, DriverError> {
         let ServiceState::Running { pid, .. } = self.service.state(self.instance()).await? else {
             return Err(DriverError::VmGone { what: "settings lookup" });

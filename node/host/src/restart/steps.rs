@@ -22,7 +22,7 @@ use std::fs;
 use std::path::Path;
 
 impl RestartDriver {
-    /// Moves the pointer before the restart, so that an interruption between the two still ends on the right version.
+    /// Makes `version` permanent and runs it. The pointer moves first, so that an interruption still ends on that version.
     async fn restart_as(&self, what: &'static str, version: &ReleaseVersion) -> Result<(), DriverError> {
         self.expect_placed(what, version).await?;
         let observed = self.observation().await?;
@@ -129,7 +129,7 @@ impl Installer for RestartDriver {
         Err(unexpected("verify", &transition.to.version, &observed))
     }
 
-    /// There is no old code to drain.
+    /// Only checks that the app is running, because there is no old code to drain.
     async fn drain(&self, _: &Transition, _: Purge) -> Result<Drained, DriverError> {
         match self.observation().await?.running {
             Running::Up { boot_nonce, .. } => Ok(Drained::Clear(boot_nonce)),
@@ -296,7 +296,7 @@ fn unexpected(what: &'static str, version: &ReleaseVersion, observed: &Observati
     DriverError::Failed { what, reason: message!("expected {version}, but {}", seen(observed)) }
 }
 
-/// Writes the marker into the staged tree, so that both appear atomically.
+/// Moves a staged tree into the release root. Writes the marker into the tree first, so that both appear atomically.
 fn place(layout: &RestartLayout, release: &StagedRelease) -> Result<(), PathError> {
     let versions = layout.versions();
     fs::create_dir_all(&versions).at(&versions)?;

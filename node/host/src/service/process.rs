@@ -76,7 +76,7 @@ pub struct Stat {
 }
 
 impl Stat {
-    /// A zombie counts as dead, even before it is reaped.
+    /// Whether the process is alive. A zombie counts as dead, even before it is reaped.
     pub fn is_alive(&self) -> bool {
         !matches!(self.state, 'Z' | 'X')
     }
@@ -115,7 +115,7 @@ pub(super) fn is_alive(identity: Identity) -> io::Result<bool> {
     Ok(stat(identity.pid)?.is_some_and(|stat| stat.is_alive() && stat.start_time == identity.start_time))
 }
 
-/// Returns `None` if there is no such process.
+/// Reads `/proc/PID/stat`. Returns `None` if there is no such process.
 pub fn stat(pid: u32) -> io::Result<Option<Stat>> {
     let Some(line) = read(pid, "stat")? else { return Ok(None) };
     Stat::parse(&line).map(Some).ok_or_else(|| {
@@ -136,7 +136,7 @@ pub fn all() -> io::Result<Vec<Stat>> {
     Ok(processes)
 }
 
-/// For searches among all processes: `None` if this one has exited or is unreadable, as those of other users may be.
+/// Turns an error into `None` for a search of all processes: one may have exited or be unreadable, as another user's may be.
 /// A lack of file descriptors or memory stays an error, because it would hide the app's own processes too.
 pub(super) fn if_readable<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
@@ -282,7 +282,7 @@ fn read_at_once(path: &str) -> io::Result<Vec<u8>> {
     }
 }
 
-/// Changes with every boot. Pids and start times of another boot mean nothing.
+/// Returns the host's boot id, which changes with every boot. Pids and start times of another boot mean nothing.
 pub fn boot_id() -> io::Result<String> {
     if let Some(boot) = fail_point::boot() {
         return Ok(boot);

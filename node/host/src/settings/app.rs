@@ -39,7 +39,7 @@ pub struct AppSettings {
 }
 
 impl AppSettings {
-    /// `run` is the app's own run directory.
+    /// Creates the settings store of an app. `run` is the app's own run directory.
     pub fn new(planned: Launch, run: &Path, service: Arc<dyn Service>, host: Option<HostVariables>) -> Self {
         Self {
             files: SettingsFiles::new(&planned.directory, run),
@@ -242,8 +242,8 @@ impl SettingsStore for AppSettings {
     }
 }
 
-/// The cluster knows the time of settings that 0.1.0 deployed. Without one, this is a new app whose release was
-/// unpacked here by hand.
+/// Whether 0.1.0 deployed these settings. The cluster knows the time of such settings. Without one, this is a new app whose
+/// release was unpacked here by hand.
 fn is_from_0_1_0(settings: &StartSettings) -> bool {
     settings.id.is_unnumbered() && settings.host.since != Timestamp::UNIX_EPOCH
 }

@@ -7,13 +7,13 @@ use relupd_release::saved;
 use std::collections::BTreeMap;
 use std::iter::Peekable;
 
-/// Far more than the environment of a process can hold.
+/// The size limit of a file of variables. It is far more than the environment of a process can hold.
 pub(super) const MAX_BYTES: u64 = 4 << 20;
 
 const BLANKS: [u8; 2] = *b" \t";
 const LINE_ENDS: [u8; 2] = *b"\n\r";
 
-/// It has no `Debug`, because the values may be secrets.
+/// A parsed file of variables. It has no `Debug`, because the values may be secrets.
 #[derive(Clone, Default)]
 pub(crate) struct EnvFile {
     pub entries: BTreeMap<String, Entry>,
@@ -118,7 +118,7 @@ impl<I: Iterator<Item = u8>> Reader<I> {
         Ok((name.to_owned(), value, exported.is_some()))
     }
 
-    /// Any number of quoted parts, then the unquoted rest of the line.
+    /// Reads a value: any number of quoted parts, then the unquoted rest of the line.
     fn value(&mut self) -> Vec<u8> {
         let (mut value, mut was_quoted) = (Vec::new(), false);
         loop {

@@ -41,7 +41,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// Longer than `relupd render` waits for a test boot, and then for the configuration providers without it.
+/// The time limit of `relupd render`. It exceeds its waits for a test boot, and then for the providers without it.
 const RENDER_TIMEOUT: Duration = Duration::from_secs(270);
 
 const TRY_AND_KEEP: &[&str] = &["--try", "--keep"];
@@ -121,7 +121,8 @@ impl Renderer {
         std::fs::read_link(config).is_ok_and(|target| target.is_absolute())
     }
 
-    /// Fails if the VM does not report its variables, because they may name a configuration file.
+    /// Whether the version completes its configuration at boot. Fails if the VM does not report its variables, because they
+    /// may name a configuration file.
     pub(crate) async fn is_completed_at_boot(
         &self,
         what: &'static str,
@@ -150,8 +151,8 @@ impl Renderer {
         Ok(SITE_FILES.iter().any(|name| next.environment.contains_key(OsStr::new(name))))
     }
 
-    /// `is_named` tells whether one of the app's variables names a configuration file. It queries the VM, so it is
-    /// awaited only if the answer matters.
+    /// Whether the version's configuration must be completed. `is_named` returns whether one of the app's variables names a
+    /// configuration file. It queries the VM, so it is awaited only if the answer matters.
     async fn needs_completion(
         &self,
         what: &'static str,
@@ -268,7 +269,7 @@ impl Renderer {
         Ok(NextStart { environment, removed })
     }
 
-    /// The configuration may hold secrets, so it is kept only for the method that installs it.
+    /// Test-starts a version. The configuration may hold secrets, so it is kept only for the method that installs it.
     pub(crate) async fn try_start(&self, version: &ReleaseVersion, method: Method) -> StartAttempt {
         self.try_start_with(version, method, None).await
     }
@@ -320,7 +321,7 @@ struct NextStart {
     removed: Vec<String>,
 }
 
-/// A file that works at boot can fail in a helper VM, for lack of these variables.
+/// Adds the removed variables to a failure. A file that works at boot can fail in a helper VM for lack of them.
 fn naming_removed(mut failure: Message, removed: &[String]) -> Message {
     if !removed.is_empty() {
         failure.text +=
@@ -376,7 +377,7 @@ impl StartAttempt {
         }
     }
 
-    /// A value that no file can hold rules out a relup from appups, but nobody has to fix it.
+    /// Whether the attempt passed. A value that no file can hold rules out a relup from appups, but nobody has to fix it.
     fn has_passed(&self) -> bool {
         (self.incomplete.is_none() || self.is_unstorable) && !matches!(self.starts, StartOutcome::Fails(_))
     }

@@ -88,7 +88,7 @@ impl Restorer {
         self.observer.expect_clean(WHAT, from).await
     }
 
-    /// Moves the pointers before restarting, so that an interruption in between still boots the right version.
+    /// Makes `version` permanent and restarts the app. The pointers move first, so that an interruption still boots it.
     async fn restart_as(&self, what: &'static str, version: &ReleaseVersion) -> Result<()> {
         let raw = self.observer.raw_state().await?;
         let observed = classify(&raw);

@@ -153,7 +153,7 @@ fn permanent_applications(
     Ok(Ok(started))
 }
 
-/// `{application, Name, [{included_applications, [Name]} | _]}`
+/// Returns the included applications in `{application, Name, [{included_applications, [Name]} | _]}`.
 fn included(description: &Term) -> Vec<String> {
     let names =
         description.as_tuple().and_then(|parts| parts.get(2)?.get("included_applications")?.as_list());

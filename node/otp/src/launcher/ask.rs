@@ -143,7 +143,7 @@ impl RunningVm {
             && self.argument("-dist_listen").is_none_or(|listens| listens != "false")
     }
 
-    /// A VM treats SIGTERM as `init:stop()`. Like the release's script, this waits until the VM has exited.
+    /// Stops the VM with SIGTERM, which it treats as `init:stop()`. Like the release's script, this waits for the exit.
     fn stop(&self, app: &AppName) -> Result<(), LaunchError> {
         let stop = || {
             let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw).ok_or(Errno::SRCH)?;

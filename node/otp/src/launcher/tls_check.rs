@@ -28,7 +28,7 @@ use std::{env, fs, io, thread};
 /// The output if the VMs have connected. Any other output says why they have not.
 pub(crate) const CONNECTED: &str = "connected";
 
-/// Two VMs connect in a second on an idle host, so only a VM that hangs reaches this limit.
+/// The time limit of a VM. Two VMs connect in a second on an idle host, so only a VM that hangs reaches it.
 pub(crate) const VM_TIMEOUT: Duration = Duration::from_secs(90);
 
 const NAMES: [&str; 2] = ["first@relupd", "second@relupd"];
@@ -118,7 +118,7 @@ struct Epmd {
 }
 
 impl Epmd {
-    /// Returns once it listens.
+    /// Starts the release's epmd, and returns once it listens.
     fn start(args: &TlsCheckArgs) -> Result<Self, LaunchError> {
         let (_reserved, port) = reserve_port()?;
         let program = args.tree.join(format!("erts-{}/bin/epmd", args.erts));

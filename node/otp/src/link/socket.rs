@@ -27,11 +27,11 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 const PROTOCOL: u64 = 1;
-/// The largest response contains the digests of all modules of a large app, at about 100 bytes each.
+/// The size limit of a frame. The largest response has the digests of all modules of a large app, at about 100 bytes each.
 const MAX_FRAME: usize = 8 << 20;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A `sockaddr_un` holds 108 bytes, including the terminating zero.
+/// The maximum length of a socket's path. A `sockaddr_un` holds 108 bytes, including the terminating zero.
 const MAX_SOCKET_PATH: usize = 107;
 
 pub(super) fn bind(path: &Path) -> io::Result<UnixListener> {
@@ -80,7 +80,7 @@ impl Acceptor {
         }
     }
 
-    /// Warns only when the reason changes, because a refused VM reconnects every second.
+    /// Logs a refused connection. Warns only when the reason changes, because a refused VM reconnects every second.
     fn refuse(&self, reason: String) {
         let last = self.refused.send_replace(Some(reason.clone()));
         if last.as_ref() != Some(&reason) {

@@ -97,7 +97,7 @@ impl StartChecks {
         Ok(checks)
     }
 
-    /// `configuration`: a hot upgrade reads one file, and resets every parameter that came from any other.
+    /// `configuration`: the VM has at most one configuration file. A hot upgrade resets every parameter from any other.
     pub(crate) async fn check_one_configuration(&self) -> Result<CheckResult> {
         let arguments = self.app_vm.arguments().await?;
         let own = arguments.iter().take_while(|word| *word != "-extra");

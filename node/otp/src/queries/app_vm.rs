@@ -31,10 +31,10 @@ use tokio::sync::watch;
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The host of a failing VM is often overloaded.
+/// The time limit of a query that diagnoses a failing VM. Its host is often overloaded.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A handle that does not keep the app's driver open.
+/// A handle for queries to the app's VM. It does not keep the app's driver open.
 #[derive(Clone)]
 pub struct AppVm {
     app: AppName,
@@ -168,7 +168,7 @@ impl AppVm {
         serde_json::from_str(&output).map_err(|error| failed(error.to_string().into()))
     }
 
-    /// False if that cannot be found out.
+    /// Whether the VM is writing a crash dump. False if that cannot be found out.
     pub async fn is_writing_crash_dump(&self) -> bool {
         let Some(Some(pid)) = self.pid().await.ok_or_debug("cannot find the VM's process") else {
             return false;
@@ -251,7 +251,7 @@ impl AppVm {
         .await
     }
 
-    /// `None` if the VM is not running.
+    /// Returns the VM's process id, or `None` if it is not running.
     pub async fn pid(&self) -> Result<Option<u32>> {
         Ok(match self.service.state(self.app.as_str()).await? {
             ServiceState::Running { pid, .. } => Some(pid),
@@ -259,7 +259,7 @@ impl AppVm {
         })
     }
 
-    /// Errors never quote the response.
+    /// Sends a request to the VM and parses the response. Errors never quote the response.
     pub(crate) async fn ask<T>(
         &self,
         request: Term,

@@ -8,7 +8,7 @@ use relupd_release::function::FunctionId;
 use relupd_release::terms::Term;
 use std::time::Duration;
 
-/// The counts in a response that comes too late are lost.
+/// How long to wait for a sample. The counts in a response that comes too late are lost.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What happened in the VM since the last sample, or why that is unknown.

@@ -54,7 +54,7 @@ impl Placer {
         Ok(!wanted.is_empty())
     }
 
-    /// Removes the release's marker last, so that a retry finishes an interrupted removal.
+    /// Removes a release unless it is in use. Its marker goes last, so that a retry finishes an interrupted removal.
     pub(crate) async fn remove_release(&self, version: &ReleaseVersion, manifest: Digest) -> Result<Removal> {
         // A VM may have run hundreds of releases, so this comes before the observation, which costs far more.
         if self.vm.link.boot_nonce().is_some() {
@@ -101,8 +101,8 @@ impl Placer {
         Ok(Removal::Gone)
     }
 
-    /// Even after hot upgrades, a VM needs the release it booted from, which holds its runtime system. It
-    /// also needs every release that it has run since: a process may have kept a path into it, or loaded a NIF from it.
+    /// Whether the VM needs the release. Even after hot upgrades, it needs the one it booted from, for its runtime system,
+    /// and every one that it has run since: a process may have kept a path into it, or loaded a NIF from it.
     async fn vm_uses(&self, parts: &ReleaseDirectories) -> Result<bool> {
         let facts = self.vm.facts().await.map_err(|error| from_link(REMOVE, error))?;
         if facts.may_have_run(parts.version.as_str()) {
@@ -155,7 +155,7 @@ impl ReleaseDirectories {
         Path::new("releases").join(self.version.as_str())
     }
 
-    /// Start scripts resolve the links in their paths, and the release handler does not.
+    /// Whether the path is in these directories. Start scripts resolve links in paths, and the release handler does not.
     fn holds(&self, path: &Path) -> bool {
         let root = self.layout.root();
         let real = path.canonicalize().ok().zip(root.canonicalize().ok());
@@ -165,7 +165,7 @@ impl ReleaseDirectories {
         })
     }
 
-    /// Moves the files first: directories missing from RELEASES are debris, which a repair deletes unconditionally.
+    /// Moves the files aside, and then unregisters the release. A repair always deletes directories that RELEASES lacks.
     fn unregister(&self, registered: &RegisteredReleases, script: &Path) -> Result<(), PathError> {
         for directory in &self.directories {
             let to = if self.is_standalone { self.aside.clone() } else { self.aside.join(directory) };

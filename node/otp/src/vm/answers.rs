@@ -113,7 +113,7 @@ pub(crate) enum Installed {
 }
 
 impl Installed {
-    /// `mask` removes secrets, which the reason of a crash may quote.
+    /// Parses the result of an installation. `mask` removes secrets, which the reason of a crash may quote.
     pub(super) fn parse(term: &Term, mask: impl Fn(&str) -> String) -> Option<Self> {
         let Some([kind, reason]) = term.as_tuple() else {
             return (term.as_atom() == Some("ok")).then_some(Self::Done);

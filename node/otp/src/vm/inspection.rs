@@ -216,7 +216,7 @@ fn pattern(shape: &Shape) -> Term {
     }
 }
 
-/// The response is a list of findings, each with a count.
+/// Parses the response to an inspection, which is a list of findings, each with a count.
 pub(super) fn parse(answer: &Term) -> Option<Inspection> {
     let (mut seen, mut record, mut has_record) = (Inspection::default(), BootRecord::default(), false);
     for entry in answer.as_list()? {

@@ -25,10 +25,10 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The release handler does not respond while it is installing.
+/// The time limit of a query. The release handler does not respond while it is installing.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The inspection before a hot upgrade visits every process. If it timed out on a busy host, the app would be restarted.
+/// The time limit of the inspection before a hot upgrade. It visits every process, and a timeout would restart the app.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The number of modules per request. With ten thousand processes, a request takes about a second.

@@ -224,7 +224,7 @@ const fn ending(outcome: Ending) -> &'static str {
     }
 }
 
-/// In format 1 commands contain only text.
+/// Returns the text, or an empty string for a fact. In format 1 commands contain only text.
 fn said<F>(told: &FactOrText<F>) -> &str {
     match told {
         FactOrText::Text(text) => text,

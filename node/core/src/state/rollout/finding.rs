@@ -31,7 +31,7 @@ pub enum Finding {
 }
 
 impl Finding {
-    /// Its key in `[upgrade.gates]`, or else what is missing.
+    /// Returns the key of the finding's gate in `[upgrade.gates]`, or else the name of what is missing.
     #[must_use]
     pub const fn gate(&self) -> &'static str {
         match self {

@@ -39,8 +39,8 @@ impl RolloutKind {
         matches!(self, Self::Rollback | Self::RestartOne)
     }
 
-    /// A missing package only warns in a rollback or a restart. They start what has run on the host before, whereas the
-    /// spec may list a package for a later release.
+    /// Turns a failed package check into a warning in a rollback or a restart. They start what has run on the host before,
+    /// whereas the spec may list a package for a later release.
     #[must_use]
     pub fn relax(self, check: Check) -> Check {
         let ran_before = matches!(self, Self::Rollback | Self::Restart | Self::RestartOne);

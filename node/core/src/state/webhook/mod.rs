@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Bounds the state while a receiver is down. Later events are only counted.
+/// The number of events to queue per webhook. It bounds the state while a receiver is down. Later events are only counted.
 pub const MAX_PENDING: usize = 500;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl ClusterState {
-    /// The new version takes effect with the next rollout, or at once as a site's password.
+    /// Stores a new version of a secret. It takes effect with the next rollout, or at once as a site's password.
     pub(in crate::state) fn set_secret(
         &mut self,
         context: Context<'_>,
@@ -74,7 +74,7 @@ impl ClusterState {
         DONE
     }
 
-    /// Ignores versions that have been dropped.
+    /// Stores the keys of secrets that were sealed for more nodes. Ignores versions that have been dropped.
     pub(in crate::state) fn seal_secrets(&mut self, name: &AppName, sealed: &[SealedFor]) -> Outcome {
         if !self.early_secrets.contains_key(name) {
             self.app(name)?;

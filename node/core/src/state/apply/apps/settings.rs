@@ -23,8 +23,8 @@ impl ClusterState {
         RevisionId { settings: SettingsId(self.next.plan), ..revision.clone() }
     }
 
-    /// A release root may come from another cluster. If new settings got a number that it uses, the node would take
-    /// them for the ones that it already runs.
+    /// Skips the settings numbers that a node reports. Its release root may come from another cluster, and the node would
+    /// take new settings with such a number for the ones that it already runs.
     pub(in crate::state) fn skip_used_settings(&mut self, observation: &Observation) {
         if !self.format.has(Change::FreshNumbers) {
             return;
@@ -73,8 +73,8 @@ impl ClusterState {
 }
 
 impl App {
-    /// The spec has not changed since planning, or the plan would be stale. A restart reuses the current settings,
-    /// whatever has been applied since.
+    /// Stores the spec as the plan's settings. It has not changed since planning, or the plan would be stale. A restart
+    /// reuses the current settings, whatever has been applied since.
     fn keep_settings(&mut self, plan: &Plan, at: Timestamp, format: Format) {
         let is_restart = plan.steps.iter().any(|step| step.because == FactOrText::Fact(Because::Ordered));
         let current = self.current.as_ref().map(|current| current.settings);
@@ -100,8 +100,8 @@ impl App {
         );
     }
 
-    /// A rollback that keeps the settings leads to a revision that is not in the history. The releases that it undid must
-    /// leave the history all the same, or the next rollback would return to one of them.
+    /// Drops the releases that a rollback undid from the history, or the next rollback would return to one of them. This
+    /// covers a rollback that keeps the settings, and so leads to a revision that is not in the history.
     fn forget_undone(&mut self, to: &RevisionId) {
         if self.history.iter().any(|past| past.revision == *to) {
             return;

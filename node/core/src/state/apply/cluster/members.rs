@@ -18,8 +18,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// Revoked certificates stay on the list for this long after they expire, because clocks may differ between
-/// hosts.
+/// How long revoked certificates stay on the list after they expire, because clocks may differ between hosts.
 const REVOKED_FOR: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 impl ClusterState {
@@ -33,7 +32,7 @@ impl ClusterState {
         DONE
     }
 
-    /// The proposer has verified the secret. This checks that the token is unexpired and unused.
+    /// Admits a node if its token is unexpired and unused. The proposer has verified the secret.
     pub(in crate::state) fn admit_node(
         &mut self,
         context: Context<'_>,
@@ -75,7 +74,7 @@ impl ClusterState {
         Ok(Applied::Admitted { raft_id })
     }
 
-    /// A joining node that missed the response retries with the same token and key, and gets another certificate.
+    /// Records another certificate for a joining node that missed the response and retries with the same token and key.
     fn admit_again(&mut self, node: &Admission) -> Outcome {
         let raft_id = self.present(node.id)?.raft_id;
         if let Some(record) = self.nodes.get_mut(&node.id).map(Arc::make_mut) {
@@ -208,7 +207,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Also drops certificates that expired long ago.
+    /// Revokes the certificates. Also drops those that expired long ago.
     fn revoke(&mut self, context: Context<'_>, certificates: Vec<Certificate>) {
         let revoked = certificates.into_iter().map(|certificate| (certificate.serial, certificate.not_after));
         let refused = &mut Arc::make_mut(&mut self.authority).revoked;
@@ -291,8 +290,8 @@ impl ClusterState {
         DONE
     }
 
-    /// Also checked before the command enters the log, because daemons that cannot read the format stop at
-    /// that entry.
+    /// Refuses a raise unless `to` is newer and every node reads it. Also checked before the command enters the log, because
+    /// daemons that cannot read the format stop at that entry.
     pub(crate) fn refuse_raising(&self, to: Format) -> Result<(), Rejection> {
         if to <= self.format {
             return Err(Rejection::FormatRaised { format: self.format });

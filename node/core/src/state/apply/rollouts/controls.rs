@@ -144,7 +144,7 @@ impl ClusterState {
         }
     }
 
-    /// Allowed in every non-terminal phase. Also clears a pause: the rollback must not wait for a forgotten `resume`.
+    /// Aborts a rollout in any non-terminal phase. Also clears a pause: the rollback must not wait for a forgotten `resume`.
     pub(in crate::state) fn abort(
         &mut self,
         context: Context<'_>,
@@ -163,7 +163,7 @@ impl ClusterState {
         DONE
     }
 
-    /// A removed node leaves all rollouts, and the cluster ignores what it runs.
+    /// Skips a removed node in all active rollouts. The cluster ignores what it runs.
     pub(in crate::state) fn leave_rollouts(&mut self, node: NodeId) {
         let reason = self.fact_or_text(LeftOut::Removed, first::left_out);
         let active = self.rollouts.values_mut().filter(|rollout| rollout.needs_leader());
