@@ -45,7 +45,7 @@ impl Instance {
         self.service() == Service::Serves
     }
 
-    /// An unhealthy or unreachable instance may still respond to some requests.
+    /// Returns whether it may be serving. An unhealthy or unreachable instance may still respond to some requests.
     #[must_use]
     pub fn may_be_serving(&self) -> bool {
         let is_installed = !self.settled.is_empty() || !self.running.is_empty();
@@ -59,7 +59,7 @@ impl App {
         self.running && !self.being_removed
     }
 
-    /// `None` if another host keeps the app up, or if this one is not serving it anyway.
+    /// Returns why the app goes down with this host. `None` if another keeps it up, or if this one is not serving it anyway.
     #[must_use]
     pub fn downtime_without(&self, node_id: &str) -> Option<Downtime> {
         let own = self.instances.iter().find(|instance| instance.node_id == node_id)?;

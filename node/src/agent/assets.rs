@@ -12,11 +12,11 @@ use relupd_release::assets::digested;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A release that is only needed for its assets must not hold up a rollout for long.
+/// The time limit for staging a release that is only needed for its assets. It must not hold up a rollout for long.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl ActionExecutor {
-    /// Shares as much as it can, and returns what failed.
+    /// Gives the rollout's releases the assets of their neighbors. Shares as much as it can, and returns what failed.
     pub(super) async fn share_assets(&self, state: &ClusterState, rollout: &Rollout) -> Vec<Message> {
         let placed = match self.driver.files.placed_releases().await {
             Ok(placed) => placed,
@@ -104,8 +104,8 @@ impl Releases<ReleaseId> {
 }
 
 impl<R: Ord> Releases<R> {
-    /// Only a release that replaces the current one goes without the earlier one's assets. The others keep them, since
-    /// the rollout may yet be refused or rolled back.
+    /// Returns the other releases whose assets `release` gets. Only a release that replaces the current one goes without the
+    /// earlier one's assets. The others keep them, since the rollout may yet be refused or rolled back.
     fn neighbors_of(&self, release: &R) -> BTreeSet<&R> {
         let is_new = *release == self.to && self.current.as_ref() != Some(release);
         let mut all = Vec::from_iter(self.running.iter().chain(&self.current).chain([&self.to]));

@@ -97,7 +97,7 @@ async fn damage_after_restoring(executor: &ActionExecutor, release: &ReleaseId) 
     }
 }
 
-/// Finds no damage if this host does not have the manifest.
+/// Checks a release's files against its manifest. Finds no damage if this host does not have the manifest.
 async fn damage(executor: &ActionExecutor, release: &ReleaseId) -> DamageResult {
     let Some(manifest) = executor.context.manifest(release).await else { return Ok(Vec::new()) };
     let mut damage_checks = executor.damage_checks.lock().await;

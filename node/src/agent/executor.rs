@@ -175,7 +175,7 @@ impl ActionExecutor {
         start().await
     }
 
-    /// An app may stop before it is adopted. Only a placed release is started by its own script, which names the VM.
+    /// Places the release if the app stopped before its adoption. Only then is it started by its script, which names the VM.
     async fn place_if_unpacked_by_hand(&self) {
         if self.settled().is_some() {
             return;
@@ -196,7 +196,7 @@ impl ActionExecutor {
         }
     }
 
-    /// A repair may stop a VM that is still serving, so it requires a version that can boot.
+    /// Repairs the app. That may stop a VM that is still serving, so it requires a version that can boot.
     async fn repair(&self, decided: Option<&Revision>, overlaps: bool) -> Result<(), DriverError> {
         if let Some(release) = decided.and_then(|decided| self.in_catalog(&decided.version)) {
             self.restore_if_deleted(&release).await.map_err(|error| {
@@ -294,7 +294,7 @@ impl ActionExecutor {
     }
 }
 
-/// The driver has moved most of the tree away. Anything that cannot be removed is cleaned up at the next daemon start.
+/// Removes what the driver has left of a staged tree. If that fails, the next daemon start cleans it up.
 pub(super) async fn remove_staged(staged: &StagedRelease) {
     let _left = tokio::fs::remove_dir_all(&staged.tree).await;
 }

@@ -57,7 +57,7 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Runs until the app is no longer placed on this node.
+    /// Opens the app and carries out its orders, until it is no longer placed on this node.
     pub(super) async fn run(context: Arc<dyn AgentContext>, app: AppName) {
         let (mut declined, mut logged) = (None, None);
         loop {
@@ -129,7 +129,7 @@ impl Worker {
         }))
     }
 
-    /// Runs until the app is removed or must be reopened.
+    /// Executes the tasks that `Work` chooses, until the app is removed or must be reopened.
     async fn run_open(&mut self) {
         let mut task: Option<BoxFuture<'static, TaskResult>> = None;
         let mut next = self.advance(None);
@@ -174,7 +174,7 @@ impl Worker {
         next
     }
 
-    /// An idle agent is either waiting to retry a step, or has recovered from its last failure.
+    /// Reports when an idle agent will retry a step. If no retry is pending, it has recovered, so this clears its failure.
     fn report_retry(&self, snapshot: &Snapshot) {
         let retry = self.work.core().delayed_until(snapshot).map(|at| at.since(snapshot.now));
         self.context.report_problem(&self.app, Trouble::Retry(retry));

@@ -24,7 +24,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-/// Cheap to clone.
+/// The API's access to the daemon and the cluster state. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct ApiContext {
     control: Arc<dyn ControlPlane>,
@@ -52,7 +52,7 @@ impl ApiContext {
         context
     }
 
-    /// `None` unless the caller's key is limited to some apps.
+    /// Returns the caller's key, if it is limited to some apps.
     pub(crate) fn limited_key(&self) -> Option<LimitedKey<'_>> {
         self.limited.as_deref().map(LimitedKey)
     }
@@ -178,7 +178,7 @@ impl ApiContext {
         Ok(self.current_member()?.cluster.read_barrier().await?)
     }
 
-    /// Every command of the API passes here.
+    /// Checks the caller's limits, then proposes the command. Every command of the API passes here.
     async fn submit(&self, actor: Actor, command: Command) -> Result<Result<Outcome, ProposeError>, Status> {
         self.check_limits(|key, state| key.may_propose(state, &command))?;
         Ok(self.member()?.cluster.propose(actor, command).await)
@@ -318,7 +318,7 @@ impl<T> Follower<T> {
         false
     }
 
-    /// Returns whether the caller is still connected.
+    /// Sends a response. Returns whether the caller is still connected.
     pub(crate) async fn send(&self, answer: T) -> bool {
         self.answers.send(Ok(answer)).await.is_ok()
     }

@@ -229,15 +229,15 @@ async fn handshake(acceptor: TlsAcceptor, stream: TcpStream) -> io::Result<Conne
     Ok(Connection { peer: Peer::Certificate(Arc::new(client)), io, _share: None })
 }
 
-/// With TLS 1.3, a refused client has already sent its request. Closing the socket now would reset the connection, and
-/// the client could lose the alert that tells it why.
+/// Discards a refused client's input until it disconnects, for up to two seconds. With TLS 1.3, it has already sent its
+/// request, so closing the socket now would reset the connection, and it could lose the alert that says why.
 async fn linger(mut stream: TcpStream) {
     const LINGER: Duration = Duration::from_secs(2);
     let _closed = tokio::time::timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
 }
 
-/// Most `accept` errors affect a single connection. Others, such as too many open files, persist for a while, so errors
-/// are logged once and retried after a pause.
+/// Pauses after an `accept` error, and logs only the first of a series. Most errors affect a single connection, but others,
+/// such as too many open files, persist for a while.
 async fn pause_after(error: &io::Error, is_failing: &mut bool) {
     const PAUSE: Duration = Duration::from_millis(100);
     if !*is_failing {

@@ -12,7 +12,7 @@ use tonic::service::Routes;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Adds both to all routes.
+/// Makes all routes send the daemon's version, and refuse a relupctl that is too old.
 pub(super) fn with_versions(routes: Routes) -> Routes {
     Routes::from(routes.into_axum_router().layer(from_fn(exchange_versions)))
 }

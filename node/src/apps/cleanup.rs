@@ -31,7 +31,7 @@ const MAX_DELAY: Duration = Duration::from_secs(300);
 /// The maximum number of stray files listed per app.
 const MAX_LISTED: usize = 3;
 
-/// Every hot deploy leaves a release that only a restart frees, so less than this is not worth a note.
+/// The least disk space that is worth a note. Every hot deploy leaves a release that only a restart frees.
 const MIN_NOTED_BYTES: u64 = 512 << 20;
 
 #[derive(Clone)]
@@ -69,7 +69,7 @@ enum CleanupError {
 }
 
 impl ReleaseCleaner {
-    /// Runs until the member has stopped.
+    /// Deletes removed releases in rounds, until the member has stopped.
     pub(crate) async fn run(self) {
         let (mut states, mut pause) = (self.cluster.states(), MIN_DELAY);
         let mut sizes = ReleaseSizes::new();
@@ -88,7 +88,7 @@ impl ReleaseCleaner {
         }
     }
 
-    /// Returns whether another round is needed.
+    /// Deletes removed releases from the release roots and the store. Returns whether another round is needed.
     async fn round(&self, sizes: &mut ReleaseSizes) -> bool {
         // In a stale state, a release may appear removed although it has been pushed again.
         if self.cluster.read_barrier().await.is_err() {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// A VM closes its link before it writes its crash dump, and the journal lags behind.
+/// The initial delay before a report. A VM closes its link before it writes its crash dump, and the journal lags behind.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// The maximum delay between events.
@@ -97,7 +97,7 @@ impl IncidentReporter {
     }
 }
 
-/// Retries until there is a quorum.
+/// Reports an incident to the cluster. Retries until there is a quorum.
 pub(super) async fn report(cluster: Cluster, app: AppName, incident: Incident) {
     let node = cluster.me();
     let command = Command::ReportIncident { node, app, incident };

@@ -34,7 +34,7 @@ impl NodeSettings {
         self.resolve_for(Slot::A, spec)
     }
 
-    /// Also checks that this node may use the release root.
+    /// Resolves a spec, and checks that this node may use its release root.
     pub(super) fn resolve_to_open(&self, spec: &AppSpec) -> Result<ResolvedSpec, Message> {
         let app = self.resolve(spec).map_err(|error| Message::of(&error))?;
         if self.node.allows_root(&app.root) {

@@ -17,8 +17,8 @@ use tokio::sync::watch;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Unlike the mtime, the ctime also changes when an older copy is put back.
-/// `None` means that the file cannot be inspected, and so may have changed.
+/// Returns the stamp of the app's variables file, or `None` if the file cannot be inspected, and so may have changed. Unlike
+/// the mtime, the ctime also changes when an older copy is put back.
 async fn stamp(settings: &LocalSettings) -> Option<Stamp> {
     let path = settings.node.node.app_variables.join(format!("{}.env", settings.spec.name));
     stamp_of(tokio::fs::metadata(path).await)

@@ -34,7 +34,7 @@ use tokio::sync::watch;
 /// The interval between quorum checks while this node has an order. Orphan deadlines are measured in minutes.
 const CONTACT_WHILE_ORDERED: Duration = Duration::from_secs(5);
 
-/// Without an order, nothing depends on contact with the quorum.
+/// The interval between quorum checks while this node has no order. Nothing depends on contact with the quorum then.
 const CONTACT_WHILE_IDLE: Duration = Duration::from_secs(30);
 
 /// Commits and applies commands. The daemon uses raft; tests keep the state in memory.
@@ -254,7 +254,7 @@ pub(crate) fn unix_ms() -> u64 {
 pub(crate) struct QuorumContact(watch::Sender<Monotonic>);
 
 impl QuorumContact {
-    /// Starts at the current time, so that a restarted daemon has time to reach the leader before an app is orphaned.
+    /// Counts the current time as a contact, so that a restarted daemon can reach the leader before an app is orphaned.
     pub(crate) fn new() -> Self {
         Self(watch::Sender::new(monotonic()))
     }
@@ -355,7 +355,7 @@ impl Replicated {
     }
 }
 
-/// With more entries to replay, cloning is cheaper.
+/// The maximum number of entries that the spare copy may lack. With more to replay, cloning is cheaper.
 const MAX_MISSED: usize = 16;
 
 impl StateMachine for Replicated {
@@ -366,8 +366,8 @@ impl StateMachine for Replicated {
         Ok(Entry::decode(bytes, Format::NEWEST)?.may_come_from(peer)?)
     }
 
-    /// An entry that cannot be decoded stops the member. It is committed, so the other nodes apply it, and skipping it
-    /// would make this node's state diverge (S8).
+    /// Decodes and applies an entry. One that cannot be decoded stops the member. It is committed, so the other nodes apply
+    /// it, and skipping it would make this node's state diverge (S8).
     fn apply(&mut self, _index: u64, bytes: &[u8]) -> Result<Outcome, MachineError> {
         Ok(self.apply_decoded(Arc::new(Entry::decode(bytes, self.reads)?)))
     }

@@ -65,7 +65,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Raft's values change with every heartbeat, which is more often than metrics need.
+/// The interval between updates of the metrics. Raft's values change with every heartbeat, more often than metrics need.
 const METRICS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct RunningMember {

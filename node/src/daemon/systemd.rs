@@ -14,7 +14,7 @@ use tokio::sync::watch;
 /// The name of the systemd credential that holds the join token.
 const JOIN_TOKEN: &str = "join-token";
 
-/// The unit passes this if there is no token: a credential can be neither missing nor empty.
+/// The value that the unit passes if there is no token. A credential can be neither missing nor empty.
 const NO_TOKEN: &str = "none";
 
 /// The join token of the unit, if it has one.
@@ -38,7 +38,7 @@ pub(super) async fn feed_watchdog(members: watch::Receiver<Option<Arc<RunningMem
     feed(limit / CHECKS_PER_PERIOD, || pulse(members.borrow().clone()), || notify_alive(&has_failed)).await;
 }
 
-/// Outside a cluster there is no consensus loop, so a responsive runtime is enough.
+/// Returns whether the consensus loop makes progress. Outside a cluster there is none, so a responsive runtime is enough.
 async fn pulse(member: Option<Arc<RunningMember>>) -> bool {
     match member {
         None => true,

@@ -68,7 +68,7 @@ pub(super) async fn find(member: &RunningMember, settings: &Settings) -> Vec<Mes
     own.chain(loops).chain(dismissals).chain(silent.into_iter().flatten()).chain(tasks).collect()
 }
 
-/// This node's tasks do not come from gossip, because the task that publishes them may be the one that fails.
+/// Returns notes on restarted tasks. This node's do not come from gossip, because the task that publishes them may fail too.
 fn task_notes(state: &ClusterState, me: NodeId, view: &GossipView) -> Vec<Message> {
     let own = restarted_tasks().borrow().clone();
     let mut notes = Vec::new();

@@ -11,10 +11,10 @@ use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-/// Every node keeps the chain in memory. Real ones have less than 10 kB.
+/// The size limit for a certificate chain, which every node keeps in memory. Real ones have less than 10 kB.
 const MAX_CHAIN_BYTES: usize = 32 << 10;
 
-/// Not `Debug`, because the key is secret. Both parts are PEM without any other text.
+/// A certificate chain and its key, both as PEM without any other text. Not `Debug`, because the key is secret.
 pub(crate) struct KeyedChain {
     pub(crate) chain: Chain,
     pub(crate) key: String,

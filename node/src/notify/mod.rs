@@ -36,7 +36,7 @@ pub(crate) struct Notifier {
 }
 
 impl Notifier {
-    /// Runs until the member stops. It sleeps unless this node leads a cluster that has webhooks or a split Mnesia.
+    /// Sends notifications until the member stops. Sleeps unless this node leads a cluster with webhooks or a split Mnesia.
     pub(crate) async fn run(mut self) {
         let (mut states, mut leadership) = (self.cluster.states(), self.cluster.leadership());
         while leadership.wait_for(|leadership| leadership.is_self).await.is_ok() {
@@ -96,7 +96,7 @@ impl Notifier {
         }
     }
 
-    /// Does whatever is due, and returns its arguments for the next time.
+    /// Delivers a webhook's messages that are due, and returns its arguments for the next time.
     async fn deliver(self, name: String, mut progress: DeliveryProgress) -> (String, DeliveryProgress) {
         loop {
             let state = self.cluster.state();

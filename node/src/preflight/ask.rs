@@ -52,14 +52,14 @@ pub type PreflightAnswer = Result<Vec<PlannedCheck>, NoAnswer>;
 /// Runs the checks on this node.
 #[async_trait]
 pub trait Responder: Send + Sync + 'static {
-    /// Does not affect running apps. Keeps `finished` up to date while it works.
+    /// Runs the checks, without affecting running apps. Keeps `finished` up to date while it works.
     async fn answer(&self, question: &PreflightQuestion, finished: &FinishedChecks) -> PreflightAnswer;
 }
 
 /// Sends requests to nodes.
 #[async_trait]
 pub trait PreflightPeers: Send + Sync + 'static {
-    /// `node` may be this one.
+    /// Requests the checks from `node`, which may be this one.
     async fn ask(&self, node: NodeId, question: &PreflightQuestion) -> PreflightAnswer;
 }
 
@@ -75,7 +75,7 @@ pub struct Budget {
 }
 
 impl Default for Budget {
-    /// Fits into the time that an operator waits for a plan.
+    /// Returns limits that fit into the time that an operator waits for a plan.
     fn default() -> Self {
         Self { at_once: 64, each: TIME_LIMIT + Duration::from_secs(2), all: Duration::from_secs(22) }
     }

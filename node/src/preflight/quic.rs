@@ -22,7 +22,7 @@ pub struct QuicPeers {
 }
 
 impl QuicPeers {
-    /// `own` answers for `me`.
+    /// Creates a client in which `own` answers for `me`.
     #[must_use]
     pub const fn new(me: NodeId, own: PreflightServer, peers: Peers) -> Self {
         Self { me, own, peers }

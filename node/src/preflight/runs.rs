@@ -12,8 +12,8 @@ use tokio::time::{sleep, timeout};
 /// The number of runs at a time. Each may start helper VMs.
 const AT_ONCE: usize = 2;
 
-/// A run ends, and its results are dropped, if no request has waited for it for this long. relupctl asks again every
-/// second, once the slowest node has replied.
+/// How long a run is kept while no request waits for it. It then ends, and its results are dropped. relupctl asks again
+/// every second, once the slowest node has replied.
 const ABANDONED_AFTER: Duration = Duration::from_secs(30);
 
 /// Stands for the checks that have not finished.
@@ -27,7 +27,7 @@ struct Run {
     answer: watch::Sender<Option<PreflightAnswer>>,
 }
 
-/// Cheap to clone; all clones share their runs.
+/// The runs of preflight checks on this node. Cheap to clone; all clones share their runs.
 #[derive(Clone)]
 pub(super) struct Runs {
     responder: Arc<dyn Responder>,

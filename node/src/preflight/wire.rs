@@ -13,10 +13,10 @@ use relupd_proto::peer::v1::{
 use std::fmt::Display;
 use std::str::FromStr;
 
-/// A request has only a few names and numbers.
+/// The size limit for a request, in bytes. It has only a few names and numbers.
 pub(super) const LONGEST_REQUEST: usize = 4 << 10;
 
-/// Two dozen checks, with thousands of reasons for a restart.
+/// The size limit for a reply, in bytes. It fits two dozen checks, with thousands of reasons for a restart.
 pub(super) const LONGEST_REPLY: usize = 16 << 20;
 
 pub(super) fn request(question: &PreflightQuestion) -> Vec<u8> {

@@ -36,7 +36,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
-/// The app is on this host, and a change of its route waits for this.
+/// The time limit for connecting to an instance. The app is on this host, and a change of its route waits for this.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 
 pub(crate) struct AppRoute {

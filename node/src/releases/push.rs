@@ -17,7 +17,7 @@ use relupd_sys::failure::LogFailure as _;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A push is considered abandoned after this long.
+/// The time after which an idle push is considered abandoned.
 const PUSH_TIME: Duration = Duration::from_hours(1);
 
 impl NodeReleases {
@@ -131,7 +131,7 @@ impl NodeReleases {
         pushes.insert(manifest.digest(), (monotonic(), manifest.contents().into_keys().collect()));
     }
 
-    /// Call this once the release is registered in the state.
+    /// Ends the protection of a push's files from sweeps. Call this once the release is registered in the state.
     pub(crate) async fn registered(&self, manifest: Digest) {
         self.pushes.lock().await.remove(&manifest);
     }

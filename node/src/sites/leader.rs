@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// Runs until the member stops.
+/// Records when sites fail and recover, while this node leads. Runs until the member stops.
 pub(crate) async fn watch_sites(
     cluster: Cluster,
     hosts: QueryRouter,

@@ -73,7 +73,7 @@ pub fn init_logging(settings: &LogSettings) -> Result<(), Message> {
     Ok(())
 }
 
-/// systemd names the stream's device and inode, because a process with another stderr can inherit the variable.
+/// Whether stderr is the journal. It compares device and inode, as a process with another stderr can inherit the variable.
 fn is_stderr_the_journal() -> bool {
     let Ok(stream) = std::env::var("JOURNAL_STREAM") else { return false };
     rustix::fs::fstat(io::stderr())

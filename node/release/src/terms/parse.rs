@@ -107,7 +107,7 @@ impl<'a> Parser<'a> {
         if self.accept(symbol)? { Ok(()) } else { self.unexpected(name) }
     }
 
-    /// A dot ends a term only before whitespace, a comment or the end of the file.
+    /// Reads the dot that ends a term. It counts only before whitespace, a comment or the end of the file.
     fn full_stop(&mut self) -> Result<(), TermError> {
         let ends_term = self.next.is_some_and(|token| {
             let rest = &self.source[token.end().offset()..];
@@ -230,7 +230,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// The last of two equal keys wins, as in Erlang.
+    /// Reads a map. The last of two equal keys wins, as in Erlang.
     fn map(&mut self, depth: usize) -> Result<Term, TermError> {
         self.expect(Symbol::OpenBrace, "'{' (records are not supported)")?;
         let pairs = self.sequence(Symbol::CloseBrace, "',' or '}'", |parser| {
@@ -281,7 +281,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Counts each segment at once, because the next one may contain another binary.
+    /// Appends a segment to `bits`. Counts it at once, because the next one may contain another binary.
     fn append(&mut self, bits: &mut Bits, value: &Term, layout: SegmentLayout) -> Option<()> {
         let before = bits.count();
         bits.allow(MAX_BITS.saturating_sub(self.bits));
@@ -321,7 +321,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// `"a" "b"` is `"ab"`.
+    /// Reads adjacent strings as one: `"a" "b"` is `"ab"`.
     fn adjacent_strings(&mut self) -> Result<String, TermError> {
         let mut text = String::new();
         while let Some(token) = self.next
@@ -354,7 +354,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    /// An unsigned number. An `Integer` is at most `i128::MAX`, so a sign cannot overflow it.
+    /// Reads an unsigned number. An `Integer` is at most `i128::MAX`, so a sign cannot overflow it.
     fn number(&mut self) -> Result<Term, TermError> {
         let Some(token) = self.next else { return self.unexpected("a number") };
         let term = match token.value(self.source) {
@@ -370,7 +370,7 @@ impl<'a> Parser<'a> {
         self.leaf(term)
     }
 
-    /// `fun module:name/arity`: the only kind of fun that text can represent.
+    /// Reads `fun module:name/arity`, the only kind of fun that text can represent.
     fn fun(&mut self) -> Result<Term, TermError> {
         self.advance()?;
         let module = self.atom()?;
@@ -400,7 +400,7 @@ impl<'a> Parser<'a> {
     }
 }
 
-/// An integer of more than 64 bits, as `radix#digits` or decimal, with `_` between digits.
+/// Parses an integer of more than 64 bits, as `radix#digits` or decimal, with `_` between digits.
 fn wide_integer(text: &str) -> Option<Term> {
     let text: String = text.chars().filter(|&c| c != '_').collect();
     let (radix, digits) = text.split_once('#').unwrap_or(("10", &text));

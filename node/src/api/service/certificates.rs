@@ -34,7 +34,7 @@ pub(super) async fn set(
     .await
 }
 
-/// A certificate need not cover every domain, but must not take one away that its predecessor covers.
+/// Checks that a certificate fits the app. It need not cover every domain, but must keep those that its predecessor covers.
 fn expect_covered(app: &App, chain: &Chain) -> Result<(), Message> {
     let name = app.name();
     let proxy = app.proxy().ok_or_else(

@@ -22,16 +22,16 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-/// A token with a longer lifetime is effectively a forgotten password.
+/// The maximum lifetime of a join token. One that lasts longer is effectively a forgotten password.
 const MAX_TOKEN_TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// Long enough to type the token on the next host.
+/// The default lifetime of a join token. It is long enough to type the token on the next host.
 const DEFAULT_TOKEN_TTL: Duration = Duration::from_secs(3600);
 
-/// The status is returned within this time, confirmed or not. An election takes about a second.
+/// How long a status request waits for a quorum. It then returns an unconfirmed status. An election takes about a second.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Hosts on the same link find each other without `cluster find`.
+/// Returns the note that no quorum has responded. Hosts on the same link find each other without `cluster find`.
 fn no_quorum() -> Message {
     message!(
         "no response from a quorum yet";

@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status};
 /// The number of nodes queried concurrently for their package.
 const REPORTS_AT_ONCE: usize = 32;
 
-/// Fits a user, a DNS name and a port.
+/// The length limit for an SSH address. It fits a user, a DNS name and a port.
 const MAX_SSH_ADDRESS: usize = 512;
 
 pub(crate) struct NodeApi(pub(crate) ApiContext);
@@ -68,7 +68,7 @@ fn end_after(lasts: prost_types::Duration) -> Result<Timestamp, Status> {
     until.map_err(|error| invalid(format!("lasts: {error}")))
 }
 
-/// relupctl checks the syntax of `ssh` before it uses it.
+/// Validates the addresses in a request. relupctl checks the syntax of `ssh` before it uses it.
 fn host_addresses(request: &v1::SetHostAddressesRequest) -> Result<HostAddresses, Status> {
     let ssh = request.ssh.clone();
     if !(1..=MAX_SSH_ADDRESS).contains(&ssh.len()) || !ssh.chars().all(|c| c.is_ascii_graphic()) {
@@ -242,7 +242,7 @@ async fn upgrade_reports(member: &MemberHandles, nodes: &[NodeId]) -> UpgradeRep
         .await
 }
 
-/// relupctl checks this too, but only this check sees the latest state.
+/// Fails if a rollout is running. relupctl checks this too, but only this check sees the latest state.
 fn refuse_rollouts(state: &ClusterState) -> Result<(), Status> {
     match state.rollouts.values().find(|rollout| !rollout.phase.is_terminal()) {
         None => Ok(()),

@@ -117,7 +117,7 @@ impl PlanApi {
         }
     }
 
-    /// Also rejects a plan whose restarts `min_healthy` rules out. The rollout checks that again.
+    /// Returns a plan's exemptions. Rejects it if `min_healthy` rules out its restarts, which the rollout checks again.
     async fn exemptions(
         &self,
         state: &ClusterState,
@@ -276,7 +276,7 @@ fn goal(state: &ClusterState, request: &v1::CreatePlanRequest) -> Result<Goal, S
     })
 }
 
-/// A node that has the app installed.
+/// Finds a node by id or name, and checks that it has the app installed.
 fn node_of(state: &ClusterState, app: &App, text: &str) -> Result<NodeId, Status> {
     let node = resolve::node(state, text)?;
     if app.instances.get(&node.id).is_some_and(|instance| !instance.is_empty()) {

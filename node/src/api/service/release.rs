@@ -26,7 +26,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
-/// An upload is cancelled when its caller sends nothing for this long.
+/// How long a caller may send nothing before its upload is cancelled.
 const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The limit on concurrent uploads per node. Each buffers at most one file, so 1 GiB in total.
@@ -78,7 +78,7 @@ impl ReleaseApi {
         Ok(id)
     }
 
-    /// Adds to what earlier pushes of the same release have brought.
+    /// Attaches build information to a release, adding to what its earlier pushes have brought.
     async fn attach_build(&self, actor: Actor, id: &ReleaseId, build: v1::BuildInfo) -> Result<(), Status> {
         let (state, releases) = (self.context.local_state()?, &self.context.member()?.releases);
         let release = resolve::release(&state, id.name.as_str(), id.version.as_str())?.id.clone();

@@ -22,7 +22,7 @@ use tonic::Status;
 /// How long a local caller waits for the event to be recorded. A console is needed most when the quorum is lost.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Recording the end of a session is retried for at least 40 minutes.
+/// The number of attempts to record the end of a session. They last for at least 40 minutes.
 const TRIES: usize = 240;
 const PAUSE: Duration = Duration::from_secs(10);
 
@@ -54,7 +54,7 @@ pub(super) struct ConsoleUser {
 }
 
 impl ConsoleUser {
-    /// `node` is `None` for all nodes, or empty for the nearest one.
+    /// Admits a caller to an app's VMs. `node` is `None` for all nodes, or empty for the nearest one.
     pub(super) async fn admit(
         context: ApiContext,
         scope: Scope,
@@ -95,7 +95,7 @@ impl ConsoleUser {
         self.context.state().map(|state| view::node_name(&state, node)).unwrap_or_default()
     }
 
-    /// An operator can lose console access at any time.
+    /// Checks that the caller still has console access, which an operator can lose at any time.
     pub(super) fn check_again(&self) -> Result<(), Status> {
         match self.peer {
             Peer::Local { .. } => Ok(()),

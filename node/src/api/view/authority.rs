@@ -50,7 +50,7 @@ pub(super) fn notes(state: &ClusterState) -> Vec<Message> {
     rotating.into_iter().chain(absent).collect()
 }
 
-/// An identity that is in use and can be written has renewed itself long before this.
+/// How long before an identity expires a note appears. One that is in use and can be written renews itself much earlier.
 const RENEWAL_DUE: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 pub(super) fn expiry_note(operator: &OperatorRecord, now: Timestamp) -> Option<Message> {
@@ -65,7 +65,7 @@ pub(super) fn expiry_note(operator: &OperatorRecord, now: Timestamp) -> Option<M
     })
 }
 
-/// The apps through which a limited key could take over the daemon.
+/// Warns about each app through which a limited key could take over the daemon.
 pub(crate) fn limit_warnings(state: &ClusterState, operator: &OperatorRecord) -> Vec<Message> {
     let apps = operator.limits.apps.iter().filter_map(|app| state.apps.get(app));
     let unconfined = apps.filter(|app| app.spec.service == ServiceKind::Child);

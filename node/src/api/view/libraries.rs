@@ -12,12 +12,12 @@ use std::collections::BTreeSet;
 /// The maximum number of libraries named in a note.
 const MAX_NAMED: usize = 3;
 
-/// `None` if the node is unreachable, does not run the app, or has an older daemon.
+/// The node's report on the app's libraries. `None` if it is unreachable, does not run the app, or has an older daemon.
 fn reported<'a>(observed: &'a Observed, node: NodeId, app: &AppName) -> Option<&'a Libraries> {
     observed.app(node, app)?.libraries.as_ref()
 }
 
-/// `None` if it is unknown.
+/// Returns the replaced libraries that an instance still uses, or `None` if that is unknown.
 pub(super) fn replaced(observed: &Observed, node: NodeId, app: &AppName) -> Option<v1::ReplacedLibraries> {
     match reported(observed, node, app)? {
         Libraries::Replaced(paths) => Some(v1::ReplacedLibraries { paths: paths.clone() }),

@@ -27,7 +27,7 @@ pub(super) fn app_notes(state: &ClusterState) -> Vec<Message> {
     foreign.chain(shared_roots(state)).chain(to_plan).collect()
 }
 
-/// Nodes that rollouts skip.
+/// Returns a note for each drained node, since rollouts skip it.
 pub(super) fn drain_notes(state: &ClusterState) -> Vec<Message> {
     let drained = state.present_nodes().filter_map(|node| Some((&node.name, node.drain.as_ref()?)));
     let note = |(name, drain): (&String, &Drain)| {
@@ -84,7 +84,7 @@ pub(super) fn stop_notes(state: &ClusterState) -> impl Iterator<Item = Message> 
     stopped.map(|(name, _)| message!("app {name} was stopped by an operator"; hint: "run `relupctl app start {name}`"))
 }
 
-/// Nodes where the app is running but was not started by relupd. The reason includes the remedy.
+/// Returns a note for each node where the app runs but was not started by relupd. The reason includes the remedy.
 fn without_relupd(state: &ClusterState, app: &App) -> Vec<Message> {
     let notes = app.instances.iter().filter_map(|(node, instance)| {
         let reason = instance.observed.as_ref()?.without_relupd()?;
@@ -93,7 +93,7 @@ fn without_relupd(state: &ClusterState, app: &App) -> Vec<Message> {
     notes.collect()
 }
 
-/// Nodes that would catch up, if `min_healthy` allowed their restart.
+/// Returns a note for each node that would catch up, if `min_healthy` allowed its restart.
 fn blocked_catch_ups(state: &ClusterState, app: &App) -> Vec<Message> {
     let note = |node: &NodeId| {
         if app.rollout.is_some() {
@@ -110,7 +110,7 @@ fn blocked_catch_ups(state: &ClusterState, app: &App) -> Vec<Message> {
     app.instances.keys().filter_map(note).collect()
 }
 
-/// Nodes that lack the app's revision, and will not get it automatically in their present state.
+/// Returns a note for each node that lacks the app's revision, and will not get it automatically in its present state.
 fn held_back(state: &ClusterState, app: &App) -> Vec<Message> {
     if !app.running {
         return Vec::new();
@@ -127,7 +127,7 @@ fn held_back(state: &ClusterState, app: &App) -> Vec<Message> {
     behind.filter(|(_, instance)| is_held_back(app, instance)).map(note).collect()
 }
 
-/// Apps that would start each other's versions.
+/// Returns a note for each pair of apps that share a release root, and so would start each other's versions.
 fn shared_roots(state: &ClusterState) -> Vec<Message> {
     let mut nodes: BTreeMap<[&AppName; 2], BTreeSet<String>> = BTreeMap::new();
     for app in state.apps.values().filter(|app| app.running && app.removal.is_none()) {
@@ -159,7 +159,7 @@ fn misplaced(state: &ClusterState, app: &App) -> Option<Message> {
     })
 }
 
-/// Nodes where a restart would give the app different variable values.
+/// Returns notes on the nodes where a restart would give the app different variable values.
 fn outdated_values(state: &ClusterState, app: &App) -> Vec<Message> {
     let mut nodes: BTreeMap<&BTreeSet<String>, Vec<String>> = BTreeMap::new();
     for (node, instance) in app.instances.iter().filter(|(_, instance)| !instance.differs.is_empty()) {

@@ -24,8 +24,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// `answers` holds the check results of the nodes that were just queried. `emulator_restarts` holds the versions whose
-/// relup to the plan's release restarts the emulator.
+/// Builds the API's view of a plan. `answers` holds the check results of the nodes that were just queried.
+/// `emulator_restarts` holds the versions whose relup to the plan's release restarts the emulator.
 pub(crate) fn plan(
     state: &ClusterState,
     seen: &super::Observed,
@@ -140,7 +140,7 @@ fn restart_reasons(check: &PlannedCheck) -> Vec<v1::RestartReason> {
     check.reasons.iter().map(|reason| restart_reason(&check.name, reason)).collect()
 }
 
-/// The plan is based on the catalog, but the node's checks may already show that it will use another method.
+/// Updates a step to the method that the node's checks predict. The plan is based on the catalog, so it may name another.
 fn show_expected_method(shown: &mut v1::PlanStep, app: &App, expected: Method, checks: &[PlannedCheck]) {
     if shown.method() == method(expected) {
         return;

@@ -31,7 +31,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 impl Upkeep {
-    /// Runs until the member has stopped. Following the state never waits for a proposal, so that trust ends promptly.
+    /// Runs the member's upkeep until it stops. Following the state never waits for a proposal, so that trust ends promptly.
     pub(super) async fn run(self) {
         let follow = async {
             let mut states = States::of(&self.cluster);

@@ -17,13 +17,13 @@ use relupd_net::identity::{CertificateDigests, NodeIdentity, PrivateKey, Sealing
 use relupd_sys::clock::{Monotonic, monotonic, wall};
 use std::time::Duration;
 
-/// On a host whose clock is weeks ahead, each new certificate is due at once.
+/// The minimum time between routine renewals. On a host whose clock is weeks ahead, each new certificate is due at once.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Files change without the state changing.
+/// The interval between checks during a renewal or a rotation. Files change without the state changing.
 const POLL: Duration = Duration::from_millis(100);
 
-/// VMs look at their peer lists four times a second.
+/// How long VMs get to read a changed peer list. They check it four times a second.
 const VM_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -41,7 +41,7 @@ enum Need {
 type Outcome = Result<(), AnyError>;
 
 impl Upkeep {
-    /// Returns when to look again.
+    /// Takes the next step in renewing this node's keys, if one is due. Returns the delay until the next check.
     pub(super) async fn renew(&self, state: &ClusterState, progress: &mut Progress) -> Duration {
         if self.need(state, progress).await.is_none() {
             return if self.awaited_in(state).is_some() { POLL } else { INTERVAL };
