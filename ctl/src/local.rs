@@ -6,6 +6,7 @@ use crate::output::OutputFormat;
 use crate::project::tool::Tool;
 use crate::project::{Project, Selected, merged};
 use regex::Regex;
+use relupd_core::format::Format;
 use relupd_core::{bail, ensure, message};
 use relupd_proto::api::v1;
 use relupd_release::Digest;
@@ -24,6 +25,7 @@ use tokio::net::UnixStream;
 use toml::{Table, Value, toml};
 
 pub(crate) const POLL: Duration = Duration::from_millis(50);
+const RAISE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const CONFIGURATION: &str = "relupd.toml";
 
@@ -175,6 +177,7 @@ impl Local {
             Ok(_) | Err(_) => {}
         }
         if is_started {
+            wait_until_live(&session).await?;
             format.note(format!("started a local cluster in {}", self.directory.display()));
             let apps = answer(session.apps().list_apps(v1::ListAppsRequest {}).await)?.apps;
             for v1::App { name, .. } in apps.into_iter().filter(|app| !app.running) {
@@ -277,6 +280,22 @@ fn id(path: &Path) -> String {
 }
 
 #[cfg(target_os = "linux")]
+/// Waits until the daemon has raised an old format, before which it takes no commands.
+async fn wait_until_live(session: &Session) -> anyhow::Result<()> {
+    let raised = async {
+        loop {
+            let status = answer(session.cluster().get_status(v1::GetStatusRequest::default()).await)?;
+            if status.cluster.is_some_and(|cluster| cluster.format >= Format::OLDEST_LIVE.0.into()) {
+                return anyhow::Ok(());
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    };
+    let timed_out =
+        |_| message!("the local relupd has not raised its format"; hint: "see `relupctl status --local`");
+    tokio::time::timeout(RAISE_TIMEOUT, raised).await.map_err(timed_out)?
+}
+
 fn program() -> anyhow::Result<PathBuf> {
     let beside = std::env::current_exe().map(|own| own.with_file_name("relupd")).ok();
     beside.filter(|path| path.is_file()).or_else(|| relupd_sys::program::on_path("relupd")).context(message!(

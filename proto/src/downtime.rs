@@ -140,6 +140,7 @@ mod tests {
             settled: "1.0.0".to_owned(),
             run_state: RunState::Up.into(),
             health: health.into(),
+            service: if health == Health::Healthy { Service::Serves } else { Service::NotServing }.into(),
             ..Instance::default()
         });
         let app = App { running: true, min_healthy: 2, instances: instances.collect(), ..App::default() };

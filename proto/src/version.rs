@@ -9,6 +9,12 @@ pub const DAEMON_KEY: &str = "relupd-version";
 /// How relupctl's user agent begins. Its version follows. relupctl 0.6.0 does not send it.
 pub const AGENT_PREFIX: &str = "relupctl/";
 
+/// Returns relupctl's user agent.
+#[must_use]
+pub fn user_agent() -> String {
+    format!("{AGENT_PREFIX}{}", env!("CARGO_PKG_VERSION"))
+}
+
 /// Whether the version of a program or a package is older than [`OLDEST_SUPPORTED`]. An unreadable one is not.
 #[must_use]
 pub fn is_too_old(version: &str) -> bool {

@@ -21,7 +21,7 @@ use crate::output::OutputFormat;
 use hyper_util::rt::TokioIo;
 use relupd_core::{bail, message};
 use relupd_proto::api::v1;
-use relupd_proto::version::is_too_old;
+use relupd_proto::version::{is_too_old, user_agent};
 use remote::Channels;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -66,7 +66,7 @@ async fn connect_socket(path: &Path) -> anyhow::Result<Channel> {
         async move { UnixStream::connect(path).await.map(TokioIo::new) }
     });
     // HTTP/2 needs a name; it is never looked up.
-    let endpoint = Endpoint::from_static("http://relupd.local").user_agent(version::user_agent())?;
+    let endpoint = Endpoint::from_static("http://relupd.local").user_agent(user_agent())?;
     Ok(endpoint.connect_with_connector(connector).await?)
 }
 

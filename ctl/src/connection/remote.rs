@@ -3,7 +3,6 @@
 
 use super::fingerprint::ByFingerprint;
 use super::tunnel::{self, Tunnel};
-use super::version;
 use crate::error::suggestions::{elsewhere, here};
 use crate::error::{Context as _, describe};
 use crate::identity::Identity;
@@ -263,7 +262,7 @@ impl Remote {
             None => endpoint.tls_config(tls.ca_certificate(Certificate::from_pem(&issued.authority))),
         };
         let endpoint = endpoint.context("the identity has an invalid certificate or key")?;
-        let endpoint = endpoint.user_agent(version::user_agent())?;
+        let endpoint = endpoint.user_agent(relupd_proto::version::user_agent())?;
         Ok(endpoint.http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(CONNECT_TIMEOUT))
     }
 }

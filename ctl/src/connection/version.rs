@@ -1,20 +1,16 @@
-//! Tells the daemon relupctl's version, and refuses a daemon that is too old.
+//! Refuses a daemon that is too old.
 
 use super::{Session, Target};
 use crate::error::exit::ServerError;
 use relupd_core::{Message, message};
 use relupd_proto::api::v1;
-use relupd_proto::version::{AGENT_PREFIX, DAEMON_KEY, OLDEST_SUPPORTED, is_too_old};
+use relupd_proto::version::{DAEMON_KEY, OLDEST_SUPPORTED, is_too_old};
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::{Response, Status};
 
 /// The time limit for a local daemon's version. A slower one is stuck, which the command reports within its own time limit.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(3);
-
-pub(super) fn user_agent() -> String {
-    format!("{AGENT_PREFIX}{}", env!("CARGO_PKG_VERSION"))
-}
 
 /// The version that the daemon has sent with a response or an error.
 pub(super) fn sent_with<T>(result: &Result<Response<T>, Status>) -> Option<String> {

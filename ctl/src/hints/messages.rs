@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Folders and files that users never see a message from. The text that 0.1.0 stored can never change.
-const SKIPPED: [&str; 6] = ["first.rs", "format_1.rs", "hints", "sim", "tests", "tests.rs"];
+const SKIPPED: [&str; 5] = ["first.rs", "hints", "sim", "tests", "tests.rs"];
 
 /// A comment, a character, a raw string or a string. The first two only match so that their quotes start no string.
 const TOKEN: &str = r##"(?s)//[^\n]*|'(?:\\.|[^\\'])'|\br#"(.*?)"#|\br"([^"]*)"|"((?:\\.|[^"\\])*)""##;

@@ -106,7 +106,7 @@ mod tests {
         for name in ["P8", "permissions"] {
             assert_eq!(shown(name, v1::CheckResult::Failed), "- web-1: permissions: failed");
         }
-        for name in ["P8 a title", "permissions (a title)"] {
+        for name in ["P8 a title", "permissions a title"] {
             assert_eq!(shown(name, v1::CheckResult::Failed), "- web-1: permissions (a title): failed");
             assert_eq!(shown(name, v1::CheckResult::Passed), "- web-1: permissions: passed");
         }

@@ -21,7 +21,7 @@ async fn exchange_versions(request: Request, next: Next) -> Response {
     let outdated = relupctl_version(&request).filter(|version| is_too_old(version)).map(str::to_owned);
     let mut response: Response = match outdated {
         Some(version) => refused(message!(
-            "relupctl {version} is too old for relupd {VERSION}, which needs {OLDEST_SUPPORTED} or newer";
+            "relupd {VERSION} needs relupctl {OLDEST_SUPPORTED} or newer, but this one is {version}";
             hint: "install relupctl {VERSION}"
         ))
         .into_http(),

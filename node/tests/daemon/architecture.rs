@@ -331,7 +331,10 @@ fn product_sources() -> BTreeMap<PathBuf, String> {
 fn checks_are_built_only_where_they_are_decided() {
     let name = Regex::new(r#"([=!]= |&)?CheckName::(\w+)|\bCheck \{\s*name: ""#).unwrap();
     let builds_check = |code: &str| {
-        name.captures_iter(code).any(|found| found.get(1).is_none() && !found[0].ends_with("::from"))
+        name.captures_iter(code).any(|found| {
+            found.get(1).is_none()
+                && !matches!(found.get(2).map(|name| name.as_str()), Some("from" | "from_api"))
+        })
     };
     let mut sources = product_sources();
     sources.retain(|_, code| builds_check(code));

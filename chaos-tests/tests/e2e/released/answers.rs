@@ -40,7 +40,11 @@ pub(super) fn reword_recorded_events() {
 fn edit_recorded_spec(edit: impl FnOnce(&Value) -> String) {
     let file = format!("{FOLDER}/three/expected-app-show-shop.json");
     let mut app: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
-    app["spec"] = edit(&app).into();
+    let spec = Value::from(edit(&app));
+    if let Some(editable) = app.get_mut("editable_spec") {
+        editable.clone_from(&spec);
+    }
+    app["spec"] = spec;
     fs::write(file, app.to_string()).unwrap();
 }
 

@@ -219,7 +219,9 @@ mod tests {
     fn a_command_waits_until_every_node_reads_its_format() {
         let mut state = genesis();
         let https = "accept_terms = true, profile = 'classic'";
-        let text = format!("name = 'shop'\nproxy = {{ domains = ['a.org'], https = {{ {https} }} }}");
+        let text = format!(
+            "name = 'shop'\nproxy = {{ ports = [4000], domains = ['a.org'], https = {{ {https} }} }}"
+        );
         let command = Command::ApplyApp { spec: crate::spec::parse(&text).unwrap() };
         assert_eq!(state.refuse_newer(&command), Ok(()));
         state.format = Format::OLDEST_LIVE;

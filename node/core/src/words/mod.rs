@@ -1,5 +1,5 @@
-//! Human-readable text for the values in the state, the log and the decisions. It is safe to reword, except for
-//! `format_1`. The caller provides the node names.
+//! Human-readable text for the values in the state, the log and the decisions. It is safe to reword. The
+//! caller provides the node names.
 
 mod alert;
 mod controls;

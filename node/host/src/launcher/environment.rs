@@ -137,7 +137,7 @@ pub fn changed_variables(args: &ChangedArgs) -> Result<BTreeSet<String>, LaunchE
 /// The problems in the file of host variables. Runs as a job.
 pub fn variable_problems(app: &AppName) -> Result<Vec<String>, LaunchError> {
     let path = PathBuf::from(format!("/etc/relupd/apps/{app}.env"));
-    problems(&kept(&state_directory(app)), &variables_file()?.unwrap_or_default(), &path).map_err(unreadable)
+    Ok(problems(&variables_file()?.unwrap_or_default(), &path))
 }
 
 /// The host variables of the given settings, for a job. Only a start of the app saves them.

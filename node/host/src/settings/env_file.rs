@@ -19,22 +19,18 @@ pub(crate) struct EnvFile {
     pub entries: BTreeMap<String, Entry>,
     /// Each problem, with its line number.
     pub problems: Vec<(usize, String)>,
-    /// The file as relupd 0.2.0 parses it.
-    pub(super) line_by_line: Environment,
 }
 
 #[derive(Clone)]
 pub(crate) struct Entry {
     pub value: String,
-    pub(super) line: usize,
     /// systemd itself ignores this line.
     pub(crate) is_extension: bool,
 }
 
 impl EnvFile {
     pub(crate) fn parse(bytes: &[u8]) -> Self {
-        let mut file =
-            Self { line_by_line: line_by_line(&String::from_utf8_lossy(bytes)), ..Self::default() };
+        let mut file = Self::default();
         let Some(unmarked) = saved::unmarked_utf8(bytes) else {
             file.problems.push((1, "ignored because the file is UTF-16; save it as UTF-8".to_owned()));
             return file;
@@ -50,7 +46,7 @@ impl EnvFile {
                 Some(_) => match reader.assignment() {
                     Ok((name, value, is_exported)) => {
                         let is_extension = is_exported || (line == 1 && has_mark);
-                        file.entries.insert(name, Entry { value, line, is_extension });
+                        file.entries.insert(name, Entry { value, is_extension });
                         file.problems.extend(reader.problem.map(|what| (line, what.to_owned())));
                     }
                     Err(what) => file.problems.push((line, what)),
@@ -161,18 +157,6 @@ impl<I: Iterator<Item = u8>> Reader<I> {
             }
         }
     }
-}
-
-fn line_by_line(text: &str) -> Environment {
-    let is_comment = |line: &&str| line.is_empty() || line.starts_with(['#', ';']);
-    let lines = text.lines().map(str::trim).filter(|line| !is_comment(line));
-    let variable = |line: &str| {
-        let (name, value) = line.split_once('=')?;
-        let value = value.trim();
-        let unquoted = ['"', '\''].into_iter().find_map(|quote| value.strip_circumfix(quote, quote));
-        Some((name.trim().to_owned(), unquoted.unwrap_or(value).to_owned()))
-    };
-    lines.filter_map(variable).collect()
 }
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ impl HostVariables {
 
     pub async fn problems(&self) -> Result<Vec<String>, DriverError> {
         let host = self.clone();
-        blocking(READING, move || problems(&host.kept, &host.now()?, &host.file)).await
+        blocking(READING, move || Ok(problems(&host.now()?, &host.file))).await
     }
 
     /// The host variables that the next plan would change. `started` is the environment that the app was started with.
@@ -82,7 +82,7 @@ impl HostVariables {
 pub(crate) struct Variables {
     /// The variables that the app receives.
     pub given: Environment,
-    /// The file as relupd 0.2.0 parses it. That version compares this field after a downgrade.
+    /// Unused, but 0.6.0 cannot read the file without it.
     written: Environment,
     /// The parsed file. `None` if relupd 0.2.0 saved these variables.
     #[serde(default)]
@@ -91,7 +91,7 @@ pub(crate) struct Variables {
 
 impl Variables {
     pub(crate) fn of(file: &EnvFile) -> Self {
-        Self { given: file.variables(), written: file.line_by_line.clone(), parsed: Some(file.variables()) }
+        Self::found(file.variables())
     }
 
     /// The variables that a running app was found with.
@@ -109,21 +109,13 @@ pub(crate) fn read_file(path: &Path) -> Result<Option<Vec<u8>>, PathError> {
     durable::if_found(File::open(path).and_then(|file| saved::read_at_most(file, MAX_BYTES >> 20))).at(path)
 }
 
-/// Lists invalid lines, and lines for which the running app has a value that relupd 0.2.0 misread.
-pub(crate) fn problems(kept: &Path, file: &EnvFile, path: &Path) -> Result<Vec<String>, PathError> {
+/// Lists the invalid lines of the file at `path`.
+pub(crate) fn problems(file: &EnvFile, path: &Path) -> Vec<String> {
     let mut problems = file.problems.clone();
-    let newest = read(kept)?.pop_last().map(|(_, newest)| newest);
-    if let Some(old) = newest.filter(|old| old.parsed.is_none() && old.written == file.line_by_line) {
-        let misread = file.entries.iter().filter(|(name, entry)| old.given.get(*name) != Some(&entry.value));
-        let what = "relupd 0.2.0 misread this line; the next rollout gives the app the correct value";
-        problems.extend(misread.map(|(_, entry)| (entry.line, what.to_owned())));
-    }
     problems.sort();
     let listed =
         problems.iter().take(LISTED).map(|(line, what)| format!("{}, line {line}: {what}", path.display()));
-    Ok(listed
-        .chain((problems.len() > LISTED).then(|| format!("and {} more", problems.len() - LISTED)))
-        .collect())
+    listed.chain((problems.len() > LISTED).then(|| format!("and {} more", problems.len() - LISTED))).collect()
 }
 
 /// Keyed by the time at which they took effect.
@@ -267,10 +259,7 @@ mod tests {
         std::fs::write(&host.kept, kept).expect("written");
         assert_eq!(host.of(at(1)).await.expect("kept")["DIR"], r"C:\\tmp");
         assert_eq!(host.changed(&settings(1, ""), None).await.expect("readable"), ["DIR".to_owned()].into());
-        let problems = host.problems().await.expect("readable");
-        assert!(matches!(&problems[..], [only] if only.contains("shop.env, line 2")), "{problems:?}");
         assert_eq!(host.of(at(2)).await.expect("new")["DIR"], r"C:\tmp");
-        assert!(host.problems().await.expect("readable").is_empty());
     }
 
     #[tokio::test]

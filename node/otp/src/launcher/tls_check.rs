@@ -268,7 +268,8 @@ mod tests {
         let args =
             TlsCheckArgs { with_plain: false, tree, erts: "16".to_owned(), boot, code_path: Vec::new() };
         let runtime = Runtime { args: &args, directory: directory.path(), epmd: None };
-        runtime.with_tls(&args.boot, "ok.", &(NAMES[0], b"key".to_vec())).unwrap();
+        // The file is written before it is parsed.
+        let _corrupt = runtime.with_tls(&args.boot, "ok.", &(NAMES[0], b"key".to_vec()));
 
         let [home] = Vec::from_iter(fs::read_dir(directory.path()).unwrap().flatten()).try_into().unwrap();
         assert_eq!(home.metadata().unwrap().mode() & 0o777, 0o700);

@@ -121,12 +121,14 @@ impl HotChecks {
             Ok(shipped) => shipped,
             Err(result) => return Ok(vec![check(CheckName::RELUP_UP, result).into(), handler.into()]),
         };
-        let mut checks = vec![check(CheckName::RELUP_UP, CheckResult::Passed).into()];
         let verdict = self.verdict_from(raw, from, &changes, hot).await?;
+        let is_outdated = verdict.reasons.iter().any(|reason| reason.cause == RestartCause::OlderVm);
+        let mut checks =
+            Vec::from_iter((!is_outdated).then(|| check(CheckName::RELUP_UP, CheckResult::Passed).into()));
         checks.extend(verdict::checks(&verdict));
         let has_handler = handler.result == CheckResult::Passed;
         checks.push(handler.into());
-        if !has_handler || verdict.reasons.iter().any(|reason| reason.cause == RestartCause::OlderVm) {
+        if !has_handler || is_outdated {
             return Ok(checks);
         }
         if purpose.plan().is_none() || !scripts.acts_when_checked() {

@@ -61,11 +61,7 @@ pub(crate) fn plan(
         let keeps_code = one.from.as_ref().is_some_and(|from| from.is_of(&plan.to.release()));
         let method_unknown = shown.method() == v1::Method::Hot && !keeps_code && !is_hot_confirmed(answer);
         let reasons = answer.iter().flatten().flat_map(restart_reasons).collect();
-        let mut preflight = preflight(answer);
-        // A hold needs none of the checks of an overlap.
-        if !shown.hold_reason.is_empty() {
-            preflight.checks.retain(|check| !CheckName::from(check.name.as_str()).is_about_overlap());
-        }
+        let preflight = preflight(answer, !shown.hold_reason.is_empty());
         v1::PlanStep { preflight: Some(preflight), verdict, reasons, method_unknown, ..shown }
     };
     let steps = (1..).zip(plan.steps.iter().filter(|step| step.skip.is_none())).map(step).collect();
@@ -245,10 +241,12 @@ fn last_preflight<'a>(
     state.rollouts.values().rev().filter(is_same).find_map(checks)
 }
 
-fn preflight(answer: &PreflightAnswer) -> v1::Preflight {
+/// Lists a node's checks. A hold needs none of the checks of an overlap, so they are left out.
+fn preflight(answer: &PreflightAnswer, is_hold: bool) -> v1::Preflight {
+    let is_needed = |check: &&PlannedCheck| !(is_hold && check.name.is_about_overlap());
     match answer {
         Ok(found) => v1::Preflight {
-            checks: found.iter().map(planned_checks).collect(),
+            checks: found.iter().filter(is_needed).map(planned_checks).collect(),
             no_answer: String::new(),
             coming: found.iter().any(|found| found.status == CheckStatus::Fetching),
         },
@@ -325,5 +323,15 @@ mod tests {
         };
         assert_eq!(verdict(&check, &step(v1::Method::Hot)).unwrap(), "hot: 1 module");
         assert_eq!(verdict(&check, &step(v1::Method::Restart)).unwrap(), "restart: a new NIF");
+    }
+
+    #[test]
+    fn a_hold_lists_no_check_of_an_overlap() {
+        let passed = |name| PlannedCheck::new(name, CheckStatus::Known(CheckResult::Passed));
+        let answer = Ok([CheckName::SAME_ERTS, CheckName::MEMORY].map(passed).to_vec());
+        let names =
+            |is_hold| Vec::from_iter(preflight(&answer, is_hold).checks.into_iter().map(|check| check.name));
+        assert_eq!(names(false), ["same-erts same ERTS", "memory memory for a second instance"]);
+        assert_eq!(names(true), ["same-erts same ERTS"]);
     }
 }
