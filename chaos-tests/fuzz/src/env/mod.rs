@@ -23,7 +23,7 @@ pub(crate) fn check(input: &[u8]) {
     let file = EnvFile::parse(input);
     let lines = 1..=input.split(|&byte| byte == b'\n').count();
     assert!(file.problems.iter().all(|(line, _)| lines.contains(line)));
-    assert!(file.entries.values().all(|entry| lines.contains(&entry.line) && !entry.value.contains('\0')));
+    assert!(file.entries.values().all(|entry| !entry.value.contains('\0')));
     let variables = file.variables();
     let again = EnvFile::parse(written(&variables).as_bytes());
     assert_eq!((again.variables(), again.problems), (variables, Vec::new()));

@@ -154,7 +154,7 @@ impl Disks {
         self.ctl_on(1)
     }
 
-    fn ctl_on(&self, number: u8) -> Ctl {
+    pub(super) fn ctl_on(&self, number: u8) -> Ctl {
         Ctl::new(&Binaries::of_this_build().unwrap().relupctl, &self.node(number).join("run/relupd.sock"))
     }
 

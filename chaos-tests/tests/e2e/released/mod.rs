@@ -15,7 +15,7 @@ use chaos_tests::ctl::Ctl;
 use chaos_tests::wait;
 use chaos_tests::witness::AppSnapshot;
 use disks::{Disks, FOLDER, wait_until_live};
-use paused::{Ending, expect_paused_rollout_to_end};
+use paused::{Ending, expect_paused_rollout_to_end, expect_recovered_rollout_to_end};
 use serde_json::Value;
 use std::fs;
 use std::net::SocketAddr;
@@ -264,9 +264,9 @@ async fn a_rollout_that_0_3_0_left_unfinished_ends_and_can_be_repeated() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rollout_that_0_1_0_paused_can_be_resumed_or_aborted_after_the_raise() {
-    // The archive has no releases, so the remaining nodes cannot be upgraded.
-    expect_paused_rollout_to_end(of_0_1_0("midway"), "r4", Ending::ResumedWithoutReleases).await;
-    expect_paused_rollout_to_end(of_0_1_0("midway"), "r4", Ending::AbortedWithoutReleases).await;
+    for ending in [Ending::Resumed, Ending::Aborted] {
+        expect_recovered_rollout_to_end(of_0_1_0("midway"), "r4", ending).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

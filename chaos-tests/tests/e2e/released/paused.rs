@@ -1,7 +1,7 @@
 //! Carries on the paused rollout of a `midway` cluster.
 //!
-//! Its first node, web-1, was on trial when the power failed, and a reboot fails a trial. So web-1 stays down here. It blocks
-//! the raise until it is removed, and then the rollout is still paused.
+//! A reboot fails a trial, so the nodes that were on trial when the power failed stay down here. They block the raise until
+//! they are removed, and then the rollout is still paused.
 
 use super::disks::{Disks, wait_until_live};
 use super::{PATIENCE, address, expect_shop, run_when_ready, wait_for_phase, wait_until_healthy};
@@ -16,39 +16,46 @@ use serde_json::Value;
 pub(super) enum Ending {
     Resumed,
     Aborted,
-    ResumedWithoutReleases,
-    AbortedWithoutReleases,
 }
 
+/// For the disks on which only web-1 was on trial.
 pub(super) async fn expect_paused_rollout_to_end(mut disks: Disks, rollout: &str, ending: Ending) {
     let ctl = disks.start_some(&[2, 3]).await;
     let status: Value = ctl.json(&["status"]).await.unwrap();
     if status["cluster"]["format"] != Format::OLDEST_LIVE.0 {
-        expect_web_1_to_block_the_raise(&ctl, rollout).await;
+        expect_blocked_raise(&ctl, rollout).await;
     }
     run_when_ready(&ctl, &["node", "remove", "web-1", "--yes"]).await;
     wait_until_live(&ctl).await;
-
-    let has_releases = matches!(ending, Ending::Resumed | Ending::Aborted);
-    if has_releases {
-        wait_until_healthy(&ctl, "shop", &[2, 3]).await;
-    }
-    let summary = ctl.json::<Value>(&["rollout", "show", rollout]).await.unwrap()["summary"].take();
-    assert_ne!(summary["paused_by"], "", "{summary}");
+    wait_until_healthy(&ctl, "shop", &[2, 3]).await;
     let (command, phase, version) = match ending {
-        Ending::Resumed => ("resume", "completed", summary["version"].as_str()),
-        Ending::Aborted => ("abort", "reverted", Some("0.2.0")),
-        Ending::ResumedWithoutReleases => ("resume", "needs_operator", None),
-        Ending::AbortedWithoutReleases => ("abort", "reverted", None),
+        Ending::Resumed => ("resume", "completed", "0.4.0"),
+        Ending::Aborted => ("abort", "reverted", "0.2.0"),
     };
-    ctl.run(&["rollout", command, rollout]).await.unwrap();
-    wait_for_phase(&ctl, rollout, phase).await;
-    if let Some(version) = version {
-        expect_shop(&[2, 3], version, "second-password").await;
+    carry_on(&ctl, rollout, command, phase).await;
+    expect_shop(&[2, 3], version, "second-password").await;
+}
+
+/// For the disks of 0.1.0, where web-2 was on trial too. The last node recovers alone, and has no release to upgrade to.
+pub(super) async fn expect_recovered_rollout_to_end(mut disks: Disks, rollout: &str, ending: Ending) {
+    disks.start(3);
+    let ctl = disks.ctl_on(3);
+    run_when_ready(&ctl, &["cluster", "recover", "--lost", "web-1", "--lost", "web-2", "--yes"]).await;
+    wait_until_live(&ctl).await;
+    match ending {
+        Ending::Resumed => carry_on(&ctl, rollout, "resume", "needs_operator").await,
+        Ending::Aborted => carry_on(&ctl, rollout, "abort", "reverted").await,
     }
 }
 
-async fn expect_web_1_to_block_the_raise(ctl: &Ctl, rollout: &str) {
+async fn carry_on(ctl: &Ctl, rollout: &str, command: &str, phase: &str) {
+    let summary = wait_for_phase(ctl, rollout, "rolling").await;
+    assert_ne!(summary["paused_by"], "", "{summary}");
+    ctl.run(&["rollout", command, rollout]).await.unwrap();
+    wait_for_phase(ctl, rollout, phase).await;
+}
+
+async fn expect_blocked_raise(ctl: &Ctl, rollout: &str) {
     let is_named = async || {
         let status = ctl.run(&["status"]).await?.stdout;
         anyhow::ensure!(status.contains("which waits for unreachable web-1"), "{status}");
@@ -58,5 +65,5 @@ async fn expect_web_1_to_block_the_raise(ctl: &Ctl, rollout: &str) {
     assert_says(&status, &["upgraded nodes manage no apps", "relupctl node remove web-1"]);
     let refusal = ctl.expect_refusal(&["rollout", "resume", rollout]).await.unwrap();
     assert_says(&refusal, &["manages no apps", "relupctl status"]);
-    assert!(AppSnapshot::take(address(2, 18080)).await.is_err(), "a waiting node has started its app");
+    assert!(AppSnapshot::take(address(3, 18080)).await.is_err(), "a waiting node has started its app");
 }
