@@ -43,7 +43,7 @@ pub struct Harm {
 }
 
 impl Symptom {
-    pub(in crate::state) fn is_same_kind(&self, other: &Self) -> bool {
+    pub(crate) fn is_same_kind(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Crash(one), Self::Crash(other)) => one.signature == other.signature,
             (Self::Exited { .. }, Self::Exited { .. }) | (Self::Unhealthy { .. }, Self::Unhealthy { .. }) => {
@@ -54,7 +54,7 @@ impl Symptom {
     }
 
     /// Each report is an entry in the log, so a count is reported again only once it has doubled.
-    pub(in crate::state) fn adds_to(&self, known: &Self) -> bool {
+    pub(crate) fn adds_to(&self, known: &Self) -> bool {
         match (self, known) {
             (Self::Crash(now), Self::Crash(known)) => {
                 (now.caveat.is_none() && known.caveat.is_some()) || now.count / 2 >= known.count
@@ -65,7 +65,7 @@ impl Symptom {
     }
 
     /// Whether it is beyond doubt that this is new.
-    pub(in crate::state) const fn is_certain(&self) -> bool {
+    pub(crate) const fn is_certain(&self) -> bool {
         match self {
             Self::Crash(crash) => crash.caveat.is_none(),
             Self::Exited { .. } | Self::Unhealthy { .. } => true,
@@ -75,7 +75,7 @@ impl Symptom {
 
 impl Harm {
     /// Whether it has begun again since the `known` report of the same symptom.
-    pub(in crate::state) fn repeats(&self, known: &Self) -> bool {
+    pub(crate) fn repeats(&self, known: &Self) -> bool {
         match self.symptom {
             Symptom::Exited { .. } => self.symptom.adds_to(&known.symptom),
             Symptom::Unhealthy { .. } | Symptom::Crash(_) => self.is_ongoing && !known.is_ongoing,
