@@ -77,7 +77,7 @@ async fn a_plan_shows_what_is_wrong_with_a_node_before_anything_is_touched() {
     assert_says(&silent.no_answer, &["no response"]);
 
     let text = ctl.run(&["plan", APP, "0.2.0"]).await.unwrap().stdout;
-    let failed = "permissions (P8, ownership, permissions and disk space): failed";
+    let failed = "permissions (ownership, permissions and disk space): failed";
     assert_says(&text, &[failed, "chmod go-w", ": unknown", "no response"]);
 
     // The running apps have not changed.

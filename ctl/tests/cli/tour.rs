@@ -553,7 +553,7 @@ async fn a_rollout_shows_its_measurements() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_rollout_shows_the_remedy() {
     let check = failed();
-    let reason = format!("permissions (P8, ownership, permissions and disk space): {}", check.reason);
+    let reason = format!("permissions (ownership, permissions and disk space): {}", check.reason);
     let remedy = v1::Remedy {
         node_name: "web-2".to_owned(),
         reason: reason.clone(),

@@ -189,7 +189,7 @@ pub fn pending_order(
 }
 
 /// No order helps if the release's VM never comes up on that host, because the agent waits for an unresponsive VM. The
-/// rollout has listed the node as stranded, and `cluster remove` resolves it.
+/// rollout has listed the node as stranded, and `node remove` resolves it.
 fn is_left_to_an_operator(
     state: &ClusterState,
     app: &AppName,
