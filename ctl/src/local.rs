@@ -279,7 +279,6 @@ fn id(path: &Path) -> String {
     Digest::of(path.as_os_str().as_encoded_bytes()).short()
 }
 
-#[cfg(target_os = "linux")]
 /// Waits until the daemon has raised an old format, before which it takes no commands.
 async fn wait_until_live(session: &Session) -> anyhow::Result<()> {
     let raised = async {
@@ -296,6 +295,7 @@ async fn wait_until_live(session: &Session) -> anyhow::Result<()> {
     tokio::time::timeout(RAISE_TIMEOUT, raised).await.map_err(timed_out)?
 }
 
+#[cfg(target_os = "linux")]
 fn program() -> anyhow::Result<PathBuf> {
     let beside = std::env::current_exe().map(|own| own.with_file_name("relupd")).ok();
     beside.filter(|path| path.is_file()).or_else(|| relupd_sys::program::on_path("relupd")).context(message!(
