@@ -112,14 +112,11 @@ impl Session {
         session
     }
 
-    /// Returns a release client. Over a network, it accepts compressed responses, and compresses requests if `accepts_gzip`.
-    pub(crate) fn compressed_releases(&self, accepts_gzip: bool) -> ReleaseServiceClient<Channel> {
+    /// Returns a release client. Over a network, its requests and responses are compressed.
+    pub(crate) fn compressed_releases(&self) -> ReleaseServiceClient<Channel> {
         match self.target {
             Target::Socket(_) => self.releases(),
-            Target::Remote(_) if accepts_gzip => {
-                self.releases().accept_compressed(Gzip).send_compressed(Gzip)
-            }
-            Target::Remote(_) => self.releases().accept_compressed(Gzip),
+            Target::Remote(_) => self.releases().accept_compressed(Gzip).send_compressed(Gzip),
         }
     }
 

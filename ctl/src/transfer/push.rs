@@ -56,7 +56,6 @@ pub(crate) struct Missing {
     pub(crate) digests: BTreeSet<Digest>,
     pub(crate) bytes: u64,
     request: v1::CommitPushRequest,
-    accepts_gzip: bool,
 }
 
 impl Offer {
@@ -135,7 +134,7 @@ impl Offer {
         let platform = self.platform.as_ref().map(serde_json::to_vec).transpose()?.unwrap_or_default();
         let request =
             v1::CheckManifestRequest { manifest: manifest.clone(), replace, base: base.clone(), platform };
-        let client = session.for_transfer(manifest.len() as u64).compressed_releases(false);
+        let client = session.for_transfer(manifest.len() as u64).compressed_releases();
         let checked = answer(client.max_decoding_message_size(MAX_ANSWER).check_manifest(request).await)?;
         let digests = parse_digests(&checked.missing)?;
         let sizes = self.manifest.contents();
@@ -143,7 +142,6 @@ impl Offer {
         Ok(Missing {
             bytes: digests.iter().filter_map(|digest| sizes.get(digest)).sum(),
             digests,
-            accepts_gzip: checked.accepts_gzip,
             request: v1::CommitPushRequest { manifest, replace, build, base, commit },
         })
     }
@@ -151,10 +149,9 @@ impl Offer {
     pub(crate) async fn send(
         self,
         session: &Session,
-        Missing { digests, bytes, request, accepts_gzip }: Missing,
+        Missing { digests, bytes, request }: Missing,
     ) -> anyhow::Result<v1::Release> {
-        let mut client =
-            session.for_transfer(bytes + request.manifest.len() as u64).compressed_releases(accepts_gzip);
+        let mut client = session.for_transfer(bytes + request.manifest.len() as u64).compressed_releases();
         let progress = || Upload::new(bytes, session.format);
         match self.files {
             _ if digests.is_empty() => {}
@@ -212,13 +209,12 @@ async fn get_manifest(
     request: v1::GetManifestRequest,
 ) -> anyhow::Result<v1::GetManifestResponse> {
     Ok(answer(
-        session.compressed_releases(false).max_decoding_message_size(MAX_ANSWER).get_manifest(request).await,
+        session.compressed_releases().max_decoding_message_size(MAX_ANSWER).get_manifest(request).await,
     )?)
 }
 
 pub(crate) async fn read_file(session: &Session, digest: Digest) -> anyhow::Result<Vec<u8>> {
-    let mut client =
-        session.compressed_releases(false).max_decoding_message_size(2 * MAX_PUSHED_FILE as usize);
+    let mut client = session.compressed_releases().max_decoding_message_size(2 * MAX_PUSHED_FILE as usize);
     Ok(answer(client.read_file(v1::ReadFileRequest { digest: digest.to_string() }).await)?.content)
 }
 
