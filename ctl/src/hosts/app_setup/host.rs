@@ -5,9 +5,10 @@ use super::plan::{DAEMON_USER, Setup, Step};
 use crate::error::Context as _;
 use relupd_core::spec::HostSetup;
 use relupd_core::{bail, ensure};
+use relupd_sys::durable::{self, if_found};
 use std::fs::{self, Permissions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -71,10 +72,8 @@ pub(super) struct NotSetUp(pub(super) String);
 
 /// Reconstructs an app's setup from the files that `app setup` wrote.
 pub(crate) fn recover(app: &str) -> anyhow::Result<Setup> {
-    let read = |path: &Path| match fs::read_to_string(path) {
-        Ok(text) => Ok(Some(text)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+    let read = |path: &Path| {
+        if_found(fs::read_to_string(path)).with_context(|| format!("cannot read {}", path.display()))
     };
     let mut setup = Setup {
         app: app.to_owned(),
@@ -307,24 +306,12 @@ pub(crate) fn apps() -> anyhow::Result<Vec<String>> {
 
 pub(super) fn ensure_file(wanted: &HostFile) -> anyhow::Result<bool> {
     let cannot = || format!("cannot write {}", wanted.path.display());
-    match fs::read(&wanted.path) {
-        Ok(found) if wanted.is_user_edited || found == wanted.content.as_bytes() => return Ok(false),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error).with_context(cannot),
-        Ok(_) | Err(_) => {}
+    let found = if_found(fs::read(&wanted.path)).with_context(cannot)?;
+    if found.is_some_and(|found| wanted.is_user_edited || found == wanted.content.as_bytes()) {
+        return Ok(false);
     }
-    let directory = wanted.path.parent().unwrap_or(Path::new("/"));
-    fs::create_dir_all(directory).with_context(cannot)?;
-    let name = wanted.path.file_name().unwrap_or_default().to_string_lossy();
-    let temporary = directory.join(format!(".{name}.new"));
-    let written = || {
-        let options = fs::File::options().write(true).create(true).truncate(true).mode(wanted.mode).clone();
-        let mut file = options.open(&temporary)?;
-        file.set_permissions(Permissions::from_mode(wanted.mode))?;
-        file.write_all(wanted.content.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temporary, &wanted.path)
-    };
-    written().with_context(cannot)?;
+    fs::create_dir_all(wanted.path.parent().unwrap_or(Path::new("/"))).with_context(cannot)?;
+    durable::replace(&wanted.path, wanted.content.as_bytes(), wanted.mode).with_context(cannot)?;
     Ok(true)
 }
 

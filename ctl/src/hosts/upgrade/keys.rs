@@ -5,11 +5,12 @@ use crate::files;
 use crate::output::OutputFormat;
 use relupd_core::{bail, ensure, message};
 use relupd_release::saved;
+use relupd_sys::durable::{self, if_found};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, Permissions};
-use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::io::ErrorKind;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 #[derive(Serialize)]
@@ -59,19 +60,11 @@ pub(crate) fn trust(
     created.with_context(|| format!("cannot create {}", keys.display()))?;
     fs::set_permissions(keys, Permissions::from_mode(0o755))?;
     let path = keys.join(format!("{name}.pem"));
-    let changed = match fs::read_to_string(&path) {
-        Ok(found) => found != pem,
-        Err(error) if error.kind() == ErrorKind::NotFound => true,
-        Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
-    };
+    let found =
+        if_found(fs::read_to_string(&path)).with_context(|| format!("cannot read {}", path.display()))?;
+    let changed = found.is_none_or(|found| found != pem);
     if changed {
-        let temporary = keys.join(format!(".{name}.new"));
-        let mut out = File::options().write(true).create(true).truncate(true).mode(0o644).open(&temporary)?;
-        out.set_permissions(Permissions::from_mode(0o644))?;
-        out.write_all(pem.as_bytes())?;
-        out.sync_all()?;
-        fs::rename(&temporary, &path)?;
-        File::open(keys)?.sync_all()?;
+        durable::replace(&path, pem.as_bytes(), 0o644)?;
     }
     format.print(&TrustedKey { file: path, changed }, trusted_text)
 }
