@@ -6,16 +6,19 @@ use jiff::Timestamp;
 use relupd_proto::api::v1;
 
 pub(crate) fn cluster_text(cluster: &v1::ClusterStatus, now: Timestamp, verbose: bool) -> String {
-    let notes: Vec<String> = cluster.notes.iter().map(|note| format!("note: {}", with_hints(note))).collect();
     if cluster.cluster_id.is_empty() {
-        return notes.join("\n");
+        return notes_text(&cluster.notes);
     }
     let mut parts = vec![raft_text(cluster, verbose)];
-    if !notes.is_empty() {
-        parts.push(notes.join("\n"));
+    if !cluster.notes.is_empty() {
+        parts.push(notes_text(&cluster.notes));
     }
     parts.push(nodes_table(&cluster.nodes, now, verbose));
     parts.join("\n\n")
+}
+
+pub(super) fn notes_text(notes: &[String]) -> String {
+    Vec::from_iter(notes.iter().map(|note| format!("note: {}", with_hints(note)))).join("\n")
 }
 
 pub(crate) fn raft_text(cluster: &v1::ClusterStatus, verbose: bool) -> String {

@@ -2,7 +2,7 @@
 
 use super::app::versions;
 use super::certificate::certificates_table;
-use super::cluster::raft_text;
+use super::cluster::{notes_text, raft_text};
 use super::node::{liveness, nodes_table, sorted};
 use super::release::quarantines_text;
 use super::rollout::rollouts_text;
@@ -44,10 +44,6 @@ pub(crate) fn status_text(status: &v1::GetStatusResponse, now: Timestamp, verbos
         parts.push(quarantines_text(&status.quarantines, now, verbose));
     }
     parts.join("\n\n")
-}
-
-fn notes_text(notes: &[String]) -> String {
-    Vec::from_iter(notes.iter().map(|note| format!("note: {}", with_hints(note)))).join("\n")
 }
 
 fn app_text(app: &v1::App, rollouts: &[v1::RolloutSummary], now: Timestamp) -> String {
