@@ -76,7 +76,7 @@ fn task_notes(state: &ClusterState, me: NodeId, view: &GossipView) -> Vec<Messag
         if node.id == me {
             notes.extend(restart_notes(&node.name, &own));
         } else if view.is_alive(node.id) {
-            notes.extend(restart_notes(&node.name, &view.members[&node.id].restarted_tasks));
+            notes.extend(restart_notes(&node.name, &view.members[&node.id].facts.restarted_tasks));
         }
     }
     notes

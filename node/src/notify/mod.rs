@@ -59,7 +59,7 @@ impl Notifier {
         }
         let gossip = self.gossip.borrow();
         let is_split = |(node, peer): (&NodeId, &GossipPeer)| {
-            peer.apps.keys().any(|app| !gossip.split_mnesia(app, *node).is_empty())
+            peer.facts.apps.keys().any(|app| !gossip.split_mnesia(app, *node).is_empty())
         };
         gossip.alive().any(is_split)
     }
@@ -156,10 +156,11 @@ impl Notifier {
 
 fn report(gossip: &GossipView, node: NodeId, peer: &GossipPeer) -> HostReport {
     let mut report = HostReport::default();
-    if peer.is_low_on_space {
-        report.full_disk = Some(peer.fullest_disk.as_ref().map(ToString::to_string).unwrap_or_default());
+    if peer.facts.is_low_on_space {
+        report.full_disk =
+            Some(peer.facts.fullest_disk.as_ref().map(ToString::to_string).unwrap_or_default());
     }
-    for (name, app) in &peer.apps {
+    for (name, app) in &peer.facts.apps {
         let instance = InstanceReport {
             cause: app.cause.clone(),
             is_crash_looping: app.is_crash_looping,

@@ -91,25 +91,12 @@ pub(crate) fn decoded<T: DeserializeOwned>(answer: &AppAnswer) -> Result<T, Stri
 mod tests {
     use super::*;
     use relupd_core::samples::{admission, node};
-    use relupd_net::membership::{GossipPeer, PeerLiveness};
+    use relupd_net::membership::{GossipPeer, NodeFacts, PeerLiveness};
     use relupd_sys::clock::monotonic;
     use std::future::{pending, ready};
 
     fn view(liveness: PeerLiveness) -> Arc<GossipView> {
-        let peer = GossipPeer {
-            address: admission(1).address,
-            liveness,
-            daemon_version: None,
-            apps: BTreeMap::new(),
-            disk: None,
-            is_low_on_space: false,
-            fullest_disk: None,
-            glibc: None,
-            memory: None,
-            needs_reboot: false,
-            load: None,
-            restarted_tasks: BTreeMap::new(),
-        };
+        let peer = GossipPeer { address: admission(1).address, liveness, facts: NodeFacts::default() };
         Arc::new(GossipView { members: [(node(1), peer)].into() })
     }
 

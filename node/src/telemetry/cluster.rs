@@ -93,7 +93,7 @@ impl ClusterMetrics {
             self.unconnected_vms.get_or_create(&labels).set(unconnected.try_into().unwrap_or(i64::MAX));
             let split = gossip.split_mnesia(name, me).len();
             self.split_mnesia.get_or_create(&labels).set(split.try_into().unwrap_or(i64::MAX));
-            let own = gossip.members.get(&me).and_then(|own| own.apps.get(name));
+            let own = gossip.members.get(&me).and_then(|own| own.facts.apps.get(name));
             let is_proxy_down = own.is_some_and(|own| matches!(own.proxy, Some(ProxyState::Down(_))));
             self.proxy_down.get_or_create(&labels).set((is_proxy_down && !is_drained).into());
             self.near_limit

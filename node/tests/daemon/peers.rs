@@ -116,7 +116,7 @@ async fn gossip_over_quic_sees_death_and_return() {
         until(handle, "all nodes alive again", |view| view.alive().count() == 3).await;
     }
     until(&handles[0], "its new version", |view| {
-        view.members[&third].daemon_version.as_deref() == Some("0.1.2")
+        view.members[&third].facts.daemon_version.as_deref() == Some("0.1.2")
     })
     .await;
 }

@@ -129,11 +129,11 @@ async fn three_nodes_see_each_other_and_their_facts() {
         AppGossip { version: Some("0.2.0".parse().unwrap()), healthy: Some(true), ..AppGossip::default() };
     let apps = BTreeMap::from([("shop".parse().unwrap(), app)]);
     handles[2].publish(NodeFacts { apps: apps.clone(), ..facts("0.1.3") });
-    until(&handles[0], "the app is seen", |view| view.members[&node(3)].apps == apps).await;
+    until(&handles[0], "the app is seen", |view| view.members[&node(3)].facts.apps == apps).await;
     handles[2].publish(facts("0.2.3"));
-    until(&handles[0], "the app is gone", |view| view.members[&node(3)].apps.is_empty()).await;
+    until(&handles[0], "the app is gone", |view| view.members[&node(3)].facts.apps.is_empty()).await;
     until(&handles[0], "a new daemon", |view| {
-        view.members[&node(3)].daemon_version.as_deref() == Some("0.2.3")
+        view.members[&node(3)].facts.daemon_version.as_deref() == Some("0.2.3")
     })
     .await;
 }
@@ -174,7 +174,7 @@ async fn a_restarted_node_is_alive_again_with_its_new_facts() {
     handles.push(again);
     until_all_alive(&handles).await;
     until(&handles[0], "its new version", |view| {
-        view.members[&node(3)].daemon_version.as_deref() == Some("0.9.9")
+        view.members[&node(3)].facts.daemon_version.as_deref() == Some("0.9.9")
     })
     .await;
 }

@@ -247,18 +247,8 @@ pub struct GossipPeer {
     /// While the node is alive, the address that it announces; otherwise the one in the [`NodeAddresses`].
     pub address: SocketAddr,
     pub liveness: PeerLiveness,
-    pub daemon_version: Option<String>,
-    pub apps: BTreeMap<AppName, AppGossip>,
-    /// As in [`NodeFacts`].
-    pub disk: Option<String>,
-    pub is_low_on_space: bool,
-    pub fullest_disk: Option<DiskSpace>,
-    pub glibc: Option<String>,
-    /// In bytes.
-    pub memory: Option<u64>,
-    pub needs_reboot: bool,
-    pub restarted_tasks: RestartedTasks,
-    pub load: Option<HostLoad>,
+    /// What it announced last; empty if it has announced nothing since this daemon started.
+    pub facts: NodeFacts,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -298,7 +288,7 @@ impl GossipView {
     #[must_use]
     pub fn unconnected(&self, app: &AppName, node: NodeId) -> BTreeSet<NodeId> {
         let missing_on = |node: NodeId| {
-            let reported = self.members.get(&node)?.apps.get(app)?;
+            let reported = self.members.get(&node)?.facts.apps.get(app)?;
             self.is_alive(node).then_some(&reported.missing_peers)
         };
         let agrees = |peer: &NodeId| missing_on(*peer).is_some_and(|missing| missing.contains(&node));
@@ -310,7 +300,7 @@ impl GossipView {
     #[must_use]
     pub fn split_mnesia(&self, app: &AppName, node: NodeId) -> BTreeSet<NodeId> {
         let running =
-            self.alive().filter_map(|(node, peer)| Some((*node, peer.apps.get(app)?.mnesia.as_ref()?)));
+            self.alive().filter_map(|(node, peer)| Some((*node, peer.facts.apps.get(app)?.mnesia.as_ref()?)));
         let running = BTreeMap::from_iter(running);
         let Some(own) = running.get(&node) else { return BTreeSet::new() };
         let is_apart =
@@ -324,7 +314,7 @@ impl GossipView {
         let names = [InstanceState::Checking, InstanceState::Healthy, InstanceState::Unhealthy]
             .map(InstanceState::name);
         let running = self.alive().filter(|(_, peer)| {
-            let state = peer.apps.get(app).and_then(|app| app.state.as_ref());
+            let state = peer.facts.apps.get(app).and_then(|app| app.state.as_ref());
             state.is_some_and(|state| names.contains(&state.name.as_str()))
         });
         running.map(|(node, _)| *node).filter(|node| *node != me).collect()
@@ -334,7 +324,7 @@ impl GossipView {
     #[must_use]
     pub fn healthy_peers(&self, app: &AppName, me: NodeId) -> BTreeSet<NodeId> {
         let healthy = self.alive().filter(|(_, peer)| {
-            let state = peer.apps.get(app).and_then(|app| app.state.as_ref());
+            let state = peer.facts.apps.get(app).and_then(|app| app.state.as_ref());
             state.is_some_and(|state| state.name == InstanceState::Healthy.name())
         });
         healthy.map(|(node, _)| *node).filter(|node| *node != me).collect()
@@ -375,50 +365,11 @@ impl GossipView {
 
 impl GossipPeer {
     fn alive(announced: &Announcement) -> Self {
-        let NodeFacts {
-            daemon_version,
-            apps,
-            disk,
-            is_low_on_space,
-            fullest_disk,
-            glibc,
-            memory,
-            needs_reboot,
-            restarted_tasks,
-            load,
-        } = announced.facts.clone();
-        Self {
-            address: announced.address,
-            liveness: PeerLiveness::Alive,
-            daemon_version,
-            apps,
-            disk,
-            is_low_on_space,
-            fullest_disk,
-            glibc,
-            memory,
-            needs_reboot,
-            restarted_tasks,
-            load,
-        }
+        Self { address: announced.address, liveness: PeerLiveness::Alive, facts: announced.facts.clone() }
     }
 
     fn unknown(address: SocketAddr) -> Self {
-        let (daemon_version, apps, disk) = (None, BTreeMap::new(), None);
-        Self {
-            address,
-            liveness: PeerLiveness::Unknown,
-            daemon_version,
-            apps,
-            disk,
-            is_low_on_space: false,
-            fullest_disk: None,
-            memory: None,
-            needs_reboot: false,
-            restarted_tasks: RestartedTasks::new(),
-            glibc: None,
-            load: None,
-        }
+        Self { address, liveness: PeerLiveness::Unknown, facts: NodeFacts::default() }
     }
 
     fn silent(&self, address: SocketAddr, now: Monotonic) -> Self {
@@ -516,7 +467,7 @@ mod tests {
         let dead = alive.next(&peer_list, &BTreeMap::new(), at(2)).next(&peer_list, &BTreeMap::new(), at(3));
         let peer = &dead.members[&node(1)];
         assert_eq!(peer.liveness, PeerLiveness::Dead { since: at(2) });
-        assert_eq!(peer.daemon_version.as_deref(), Some("0.1.0"));
+        assert_eq!(peer.facts.daemon_version.as_deref(), Some("0.1.0"));
         assert_eq!(peer.address, address(1));
         assert_eq!(dead.next(&peer_list, &announced(1, 7), at(4)), alive);
     }

@@ -160,7 +160,7 @@ pub(super) fn refuse_low_limit(
     let Some(limit) = spec.memory_max.filter(|limit| Some(*limit) != applied) else { return Ok(()) };
     let gossip = context.observed().gossip;
     for (node, usage) in usage {
-        let total = gossip.members.get(node).and_then(|member| member.memory);
+        let total = gossip.members.get(node).and_then(|member| member.facts.memory);
         if total.is_some_and(|total| usage.memory_bytes >= limit.on_host_with(total)) {
             return Err(refused(message!(
                 "`service.memory_max` is {limit}, but {} already uses {} on {}",
@@ -194,13 +194,13 @@ async fn ask(surveyor: &Surveyor<'_>, node: NodeId, app: &AppName) -> Result<Opt
 fn disks(observed: &view::Observed) -> Vec<v1::HostDisk> {
     let reachable = observed.gossip.members.iter().filter(|(node, _)| !observed.is_silent(**node));
     let disks = reachable.filter_map(|(node, member)| {
-        let disk = member.fullest_disk.as_ref()?;
+        let disk = member.facts.fullest_disk.as_ref()?;
         Some(v1::HostDisk {
             node_id: node.to_string(),
             path: disk.path.clone(),
             free_bytes: disk.free,
             size_bytes: disk.size,
-            low: member.is_low_on_space,
+            low: member.facts.is_low_on_space,
             free_inodes: disk.free_inodes,
         })
     });
@@ -209,10 +209,10 @@ fn disks(observed: &view::Observed) -> Vec<v1::HostDisk> {
 
 fn loads(observed: &view::Observed) -> Vec<v1::HostLoad> {
     let loads = observed.gossip.alive().filter_map(|(node, member)| {
-        let load = member.load?;
+        let load = member.facts.load?;
         Some(v1::HostLoad {
             node_id: node.to_string(),
-            memory_bytes: member.memory?,
+            memory_bytes: member.facts.memory?,
             used_memory_percent: load.used_memory_percent,
             load_average: f64::from(load.average_tenths) / 10.0,
             cpus: load.cpus,

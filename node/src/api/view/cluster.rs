@@ -156,7 +156,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState, tolerance: Message) -> V
     notes.extend(input.troubles.iter().cloned());
     let reachable = members.iter().filter(|(node, _)| !input.observed.is_silent(**node));
     notes.extend(reachable.filter_map(|(node, member)| {
-        let disk = member.disk.as_ref()?;
+        let disk = member.facts.disk.as_ref()?;
         Some(message!("on {}, {disk}", node_name(state, *node)))
     }));
     for app in state.apps.values() {
@@ -188,7 +188,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState, tolerance: Message) -> V
 }
 
 fn reboots(observed: &Observed, state: &ClusterState) -> Option<Message> {
-    let waiting = observed.gossip.alive().filter(|(_, member)| member.needs_reboot);
+    let waiting = observed.gossip.alive().filter(|(_, member)| member.facts.needs_reboot);
     let mut nodes = Vec::from_iter(waiting.map(|(node, _)| node_name(state, *node)));
     nodes.sort();
     (!nodes.is_empty()).then(|| {
@@ -202,7 +202,7 @@ fn versions(input: &StatusInput<'_>, state: &ClusterState) -> Option<Message> {
     for record in state.present_nodes() {
         let member = input.observed.gossip.members.get(&record.id);
         let version =
-            member.and_then(|member| member.daemon_version.as_ref()).unwrap_or(&record.daemon_version);
+            member.and_then(|member| member.facts.daemon_version.as_ref()).unwrap_or(&record.daemon_version);
         versions.entry(version).or_default().push(&record.name);
     }
     let lines: Vec<String> =

@@ -31,7 +31,7 @@ pub(super) fn notes(state: &ClusterState, observed: &Observed) -> Vec<Message> {
 pub(crate) fn overcommitted(state: &ClusterState, observed: &Observed) -> Vec<Message> {
     let mut hosts: BTreeMap<(Vec<&str>, u64), BTreeSet<String>> = BTreeMap::new();
     for (node, member) in &observed.gossip.members {
-        let Some(memory) = member.memory.filter(|memory| *memory >= 100) else { continue };
+        let Some(memory) = member.facts.memory.filter(|memory| *memory >= 100) else { continue };
         let (apps, percent) = committed(state, *node, memory);
         if percent > MAX_PERCENT {
             hosts.entry((apps, percent)).or_default().insert(node_name(state, *node));

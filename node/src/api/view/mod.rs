@@ -89,7 +89,7 @@ impl Observed {
             return None;
         }
         let member = self.gossip.members.get(&node)?;
-        member.apps.get(app)?.trouble.as_deref()
+        member.facts.apps.get(app)?.trouble.as_deref()
     }
 
     /// What the node says about an app, unless it is unreachable.
@@ -97,11 +97,11 @@ impl Observed {
         if self.is_silent(node) {
             return None;
         }
-        self.gossip.members.get(&node)?.apps.get(app)
+        self.gossip.members.get(&node)?.facts.apps.get(app)
     }
 
     pub(crate) fn instance_state(&self, node: NodeId, app: &AppName) -> Option<&StateGossip> {
-        self.gossip.members.get(&node)?.apps.get(app)?.state.as_ref()
+        self.gossip.members.get(&node)?.facts.apps.get(app)?.state.as_ref()
     }
 
     fn silent_since(&self, member: &GossipPeer) -> Option<Timestamp> {

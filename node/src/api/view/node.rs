@@ -31,7 +31,7 @@ pub(crate) fn node(state: &ClusterState, observed: &Observed, record: &NodeRecor
         address: record.address.to_string(),
         labels: record.labels.clone(),
         daemon_version: member
-            .and_then(|member| member.daemon_version.clone())
+            .and_then(|member| member.facts.daemon_version.clone())
             .unwrap_or_else(|| record.daemon_version.clone()),
         raft_role: observed.raft_role(record).into(),
         leader: observed.is_leader(record),
@@ -43,8 +43,8 @@ pub(crate) fn node(state: &ClusterState, observed: &Observed, record: &NodeRecor
         upgrade: None,
         ssh: record.host.as_ref().map(|host| host.ssh.clone()).unwrap_or_default(),
         public_addresses: record.host.iter().flat_map(|host| &host.public).map(ToString::to_string).collect(),
-        needs_reboot: member.is_some_and(|member| member.needs_reboot),
-        glibc: member.and_then(|member| member.glibc.clone()).unwrap_or_default(),
+        needs_reboot: member.is_some_and(|member| member.facts.needs_reboot),
+        glibc: member.and_then(|member| member.facts.glibc.clone()).unwrap_or_default(),
         drain: record.drain.as_ref().map(|found| drain(state, observed, record, found)),
     }
 }

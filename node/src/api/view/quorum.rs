@@ -177,7 +177,7 @@ mod tests {
     use super::*;
     use jiff::Timestamp;
     use relupd_core::samples;
-    use relupd_net::membership::{GossipPeer, GossipView, PeerLiveness};
+    use relupd_net::membership::{GossipPeer, GossipView, NodeFacts, PeerLiveness};
     use relupd_raft::{MemberStatus, RaftMembership, RaftRole};
     use relupd_sys::clock::monotonic;
     use std::collections::BTreeMap;
@@ -188,16 +188,7 @@ mod tests {
             let peer = GossipPeer {
                 address: samples::admission(number).address,
                 liveness: PeerLiveness::Dead { since: monotonic() },
-                daemon_version: None,
-                apps: BTreeMap::new(),
-                disk: None,
-                is_low_on_space: false,
-                fullest_disk: None,
-                memory: None,
-                needs_reboot: false,
-                load: None,
-                restarted_tasks: BTreeMap::new(),
-                glibc: None,
+                facts: NodeFacts::default(),
             };
             (samples::node(number), peer)
         };

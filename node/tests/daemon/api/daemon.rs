@@ -25,7 +25,7 @@ use relupd_core::state::command::{Command, Entry};
 use relupd_core::state::{ClusterState, Outcome};
 use relupd_host::service::systemd::SystemBus;
 use relupd_net::identity::{CertificateAuthority, NodeIdentity, Serial, pem, random};
-use relupd_net::membership::{GossipPeer, GossipView, NodeAddresses, PeerLiveness};
+use relupd_net::membership::{GossipPeer, GossipView, NodeAddresses, NodeFacts, PeerLiveness};
 use relupd_net::peers::Peers;
 use relupd_proto::api::v1;
 use relupd_proto::peer::v1::AppAnswer;
@@ -227,16 +227,7 @@ impl Parts {
         let member = GossipPeer {
             address: SocketAddr::from(([127, 0, 0, 1], 7400)),
             liveness: PeerLiveness::Alive,
-            daemon_version: Some("0.1.0".to_owned()),
-            apps: BTreeMap::new(),
-            disk: None,
-            is_low_on_space: false,
-            fullest_disk: None,
-            memory: None,
-            needs_reboot: false,
-            load: None,
-            restarted_tasks: BTreeMap::new(),
-            glibc: None,
+            facts: NodeFacts { daemon_version: Some("0.1.0".to_owned()), ..NodeFacts::default() },
         };
         let members = world.state.present_nodes().map(|record| (record.id, member.clone())).collect();
         let memory = Arc::new(MemoryCluster::new(world));
