@@ -5,11 +5,10 @@ use crate::apps::libraries::HostLibraries;
 use crate::apps::problems::{AppProblems, HostProblems};
 use crate::cluster::Cluster;
 use crate::config::Settings;
-use relupd_core::driver::Running;
+use relupd_core::Message;
 use relupd_core::ids::AppName;
 use relupd_core::serving::ProxyState;
 use relupd_core::state::ClusterState;
-use relupd_core::state::app::Instance;
 use relupd_host::limits::memory;
 use relupd_net::membership::{AppGossip, Gossip, Libraries, NodeFacts};
 use relupd_sys::clock::monotonic;
@@ -42,7 +41,7 @@ pub(super) struct HostFacts {
 }
 
 impl HostFacts {
-    /// Publishes the versions and the health of this node's apps. Runs until the member has stopped.
+    /// Publishes the facts about this host, and the state of its apps. Runs until the member has stopped.
     pub(super) async fn publish(mut self, gossip: Arc<Gossip>) {
         let mut states = self.cluster.states();
         let mut restarted = restarted_tasks();
@@ -93,40 +92,33 @@ impl HostFacts {
         let (me, problems) = (self.cluster.me(), self.app_problems.borrow_and_update());
         let libraries = self.libraries.borrow_and_update();
         let proxy = self.proxy.borrow_and_update();
-        let apps = state.apps.iter().filter_map(|(name, app)| {
-            let gossip = app_gossip(app.instances.get(&me)?, problems.get(name), libraries.get(name));
-            Some((name.clone(), AppGossip { proxy: proxy.get(name).cloned(), ..gossip }))
+        let here = state.apps.iter().filter(|(_, app)| app.instances.contains_key(&me));
+        let apps = here.map(|(name, _)| {
+            let problems = problems.get(name).cloned().unwrap_or_default();
+            (name.clone(), app_gossip(&problems, libraries.get(name), proxy.get(name)))
         });
         apps.collect()
     }
 }
 
 fn app_gossip(
-    instance: &Instance,
-    problems: Option<&AppProblems>,
+    problems: &AppProblems,
     libraries: Option<&Libraries>,
+    proxy: Option<&ProxyState>,
 ) -> AppGossip {
-    let version = instance.observed.as_ref().and_then(|observed| match &observed.running {
-        Running::Up { version: revision, .. } => Some(revision.version.clone()),
-        Running::Down | Running::Unknown { .. } => None,
-    });
     AppGossip {
-        version,
-        healthy: instance.healthy,
-        trouble: problems.and_then(AppProblems::text),
-        is_crash_looping: problems.is_some_and(AppProblems::is_crash_loop),
+        trouble: problems.text(),
+        is_crash_looping: problems.is_crash_loop(),
         libraries: libraries.cloned(),
-        forwarding: problems.map(|problems| problems.forwarding.clone()).unwrap_or_default(),
-        limit_problem: problems.and_then(|problems| problems.limit.as_ref()).map(relupd_core::Message::line),
-        missing_peers: problems.map(|problems| problems.missing_peers.clone()).unwrap_or_default(),
-        mnesia: problems.and_then(|problems| problems.mnesia.clone()),
-        state: problems.and_then(AppProblems::state),
-        proxy: None,
-        cause: problems.and_then(AppProblems::cause),
-        is_starting: problems.is_some_and(AppProblems::is_starting),
-        stuck: problems.and_then(|problems| problems.stuck.clone()),
-        near_limit: problems
-            .and_then(|problems| problems.near_limit.as_ref())
-            .map(relupd_core::Message::line),
+        forwarding: problems.forwarding.clone(),
+        limit_problem: problems.limit.as_ref().map(Message::line),
+        missing_peers: problems.missing_peers.clone(),
+        mnesia: problems.mnesia.clone(),
+        state: problems.state(),
+        proxy: proxy.cloned(),
+        cause: problems.cause(),
+        is_starting: problems.is_starting(),
+        stuck: problems.stuck.clone(),
+        near_limit: problems.near_limit.as_ref().map(Message::line),
     }
 }

@@ -125,8 +125,7 @@ async fn three_nodes_see_each_other_and_their_facts() {
     let handles = cluster(&network, &peer_list).await;
     until_all_alive(&handles).await;
 
-    let app =
-        AppGossip { version: Some("0.2.0".parse().unwrap()), healthy: Some(true), ..AppGossip::default() };
+    let app = AppGossip { is_starting: true, ..AppGossip::default() };
     let apps = BTreeMap::from([("shop".parse().unwrap(), app)]);
     handles[2].publish(NodeFacts { apps: apps.clone(), ..facts("0.1.3") });
     until(&handles[0], "the app is seen", |view| view.members[&node(3)].facts.apps == apps).await;

@@ -1,6 +1,6 @@
 //! The gossip data: what each node announces about itself, and this node's view of the cluster. Has no side effects.
 
-use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
+use relupd_core::ids::{AppName, NodeId};
 use relupd_core::instance::InstanceState;
 use relupd_core::serving::ProxyState;
 use relupd_core::stuck::BlockedProcess;
@@ -73,10 +73,6 @@ impl fmt::Display for DiskSpace {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppGossip {
-    /// The running version; `None` if nothing is running or the version is unknown.
-    pub version: Option<ReleaseVersion>,
-    /// The result of the health checks; `None` if it is not known.
-    pub healthy: Option<bool>,
     /// A human-readable description of its problem.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
@@ -390,7 +386,6 @@ mod tests {
 
     fn facts() -> NodeFacts {
         let app = AppGossip {
-            version: Some("0.2.0".parse().unwrap()),
             is_crash_looping: true,
             proxy: Some(ProxyState::Down("nginx has its port".to_owned())),
             libraries: Some(Libraries::Replaced(vec!["/usr/lib/libc.so.6".to_owned()])),
