@@ -161,72 +161,54 @@ pub enum Libraries {
 
 impl NodeFacts {
     pub(super) fn to_key_values(&self) -> BTreeMap<String, String> {
-        let version = self.daemon_version.iter().map(|version| (DAEMON_VERSION.to_owned(), version.clone()));
-        let apps = self.apps.iter().map(|(name, app)| {
-            let text = serde_json::to_string(app).expect("plain values are always JSON");
-            (format!("{APP_PREFIX}{name}"), text)
-        });
-        let disk = self.disk.iter().map(|disk| (DISK.to_owned(), disk.clone()));
-        let low_space = self.is_low_on_space.then(|| (LOW_SPACE.to_owned(), String::new()));
-        let fullest = self.fullest_disk.iter().map(|disk| {
-            (FULLEST_DISK.to_owned(), serde_json::to_string(disk).expect("plain values are always JSON"))
-        });
-        let glibc = self.glibc.iter().map(|version| (GLIBC.to_owned(), version.clone()));
-        let memory = self.memory.map(|bytes| (MEMORY.to_owned(), bytes.to_string()));
-        let reboot = self.needs_reboot.then(|| (NEEDS_REBOOT.to_owned(), String::new()));
-        let mut restarted = None;
-        if !self.restarted_tasks.is_empty() {
-            let text = serde_json::to_string(&self.restarted_tasks).expect("plain values are always JSON");
-            restarted = Some((RESTARTED_TASKS.to_owned(), text));
-        }
-        let load = self.load.map(|load| {
-            (LOAD.to_owned(), serde_json::to_string(&load).expect("plain values are always JSON"))
-        });
-        version
-            .chain(load)
-            .chain(apps)
-            .chain(disk)
-            .chain(low_space)
-            .chain(fullest)
-            .chain(glibc)
-            .chain(memory)
-            .chain(reboot)
-            .chain(restarted)
-            .collect()
+        let restarted = Some(&self.restarted_tasks).filter(|tasks| !tasks.is_empty());
+        let of_host = [
+            (DAEMON_VERSION, self.daemon_version.clone()),
+            (DISK, self.disk.clone()),
+            (LOW_SPACE, self.is_low_on_space.then(String::new)),
+            (FULLEST_DISK, self.fullest_disk.as_ref().map(to_json)),
+            (GLIBC, self.glibc.clone()),
+            (MEMORY, self.memory.map(|bytes| bytes.to_string())),
+            (NEEDS_REBOOT, self.needs_reboot.then(String::new)),
+            (RESTARTED_TASKS, restarted.map(to_json)),
+            (LOAD, self.load.as_ref().map(to_json)),
+        ];
+        let of_host = of_host.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
+        let apps = self.apps.iter().map(|(name, app)| (format!("{APP_PREFIX}{name}"), to_json(app)));
+        of_host.chain(apps).collect()
     }
 
     /// Skips facts that it cannot parse, because a newer relupd may have published them.
     pub(super) fn from_key_values<'a>(key_values: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
         let mut facts = Self::default();
         for (key, value) in key_values {
-            if key == DAEMON_VERSION {
-                facts.daemon_version = Some(value.to_owned());
-            } else if key == DISK {
-                facts.disk = Some(value.to_owned());
-            } else if key == LOW_SPACE {
-                facts.is_low_on_space = true;
-            } else if key == MEMORY {
-                facts.memory = value.parse().ok();
-            } else if key == NEEDS_REBOOT {
-                facts.needs_reboot = true;
-            } else if key == RESTARTED_TASKS {
+            match key {
+                DAEMON_VERSION => facts.daemon_version = Some(value.to_owned()),
+                DISK => facts.disk = Some(value.to_owned()),
+                LOW_SPACE => facts.is_low_on_space = true,
+                FULLEST_DISK => facts.fullest_disk = serde_json::from_str(value).ok(),
+                GLIBC => facts.glibc = Some(value.to_owned()),
+                MEMORY => facts.memory = value.parse().ok(),
+                NEEDS_REBOOT => facts.needs_reboot = true,
                 // A newer daemon may report a kind of failure that this one does not know.
-                facts.restarted_tasks = serde_json::from_str(value).unwrap_or_default();
-            } else if key == LOAD {
-                facts.load = serde_json::from_str(value).ok();
-            } else if key == GLIBC {
-                facts.glibc = Some(value.to_owned());
-            } else if key == FULLEST_DISK {
-                facts.fullest_disk = serde_json::from_str(value).ok();
-            } else if let Some(name) = key.strip_prefix(APP_PREFIX)
-                && let Ok(name) = name.parse()
-                && let Ok(app) = serde_json::from_str(value)
-            {
-                facts.apps.insert(name, app);
+                RESTARTED_TASKS => facts.restarted_tasks = serde_json::from_str(value).unwrap_or_default(),
+                LOAD => facts.load = serde_json::from_str(value).ok(),
+                _ => {
+                    if let Some(name) = key.strip_prefix(APP_PREFIX)
+                        && let Ok(name) = name.parse()
+                        && let Ok(app) = serde_json::from_str(value)
+                    {
+                        facts.apps.insert(name, app);
+                    }
+                }
             }
         }
         facts
     }
+}
+
+fn to_json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("plain values are always JSON")
 }
 
 /// The nodes of the cluster and where they listen, from the replicated state.
