@@ -18,7 +18,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
@@ -111,10 +111,10 @@ pub fn serve_consoles(
     Ok(async move { stop.run_until_cancelled(serving).await.unwrap_or(Ok(())) })
 }
 
-/// Serves callers that have a cluster certificate until `stop` is cancelled. New connections use the latest `tls`.
+/// Serves callers that have a cluster certificate until `stop` is cancelled.
 pub async fn serve_tls(
     listener: TcpListener,
-    tls: watch::Receiver<Arc<ServerConfig>>,
+    tls: Arc<ServerConfig>,
     control: Arc<dyn ControlPlane>,
     stop: CancellationToken,
 ) -> Result<(), ServeError> {
@@ -178,7 +178,7 @@ async fn accept_unix(
 
 async fn accept_tls(
     listener: TcpListener,
-    tls: watch::Receiver<Arc<ServerConfig>>,
+    tls: Arc<ServerConfig>,
     connections: mpsc::Sender<Accepted<TlsStream<TcpStream>>>,
     control: Arc<dyn ControlPlane>,
 ) {
@@ -189,7 +189,7 @@ async fn accept_tls(
         match listener.accept().await {
             Ok((stream, client)) => {
                 is_failing = false;
-                let acceptor = TlsAcceptor::from(tls.borrow().clone());
+                let acceptor = TlsAcceptor::from(Arc::clone(&tls));
                 let connections = connections.clone();
                 let control = Arc::clone(&control);
                 tokio::spawn(async move {

@@ -173,9 +173,8 @@ async fn serve(
             Some(listener) => listener,
             None => listen(&remote)?,
         };
-        // Each handshake reads the current certificate from the credentials, so this channel is never updated. The
-        // sender only needs to stay alive.
-        let (_tls_sender, tls) = watch::channel(api_server_config(member.transport.credentials()));
+        // Each handshake reads the current certificate from the credentials, so this configuration never changes.
+        let tls = api_server_config(member.transport.credentials());
         let closing = ending.child_token();
         let serving = api::serve_tls(listener, tls, control.clone(), closing.clone());
         tasks.spawn(fatal_on_panic("remote API server", report(serving, ends.clone())));

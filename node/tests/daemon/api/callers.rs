@@ -17,7 +17,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Code;
 use tonic::transport::{Channel, ClientTlsConfig, Endpoint, Identity};
@@ -48,7 +47,7 @@ impl Remote {
         let ca = authority(cluster());
         let parts = Parts::new(World::settled(3, spec()), &ca).await;
         let credentials = Credentials::new(&parts.identity, Revocations::default()).unwrap();
-        let (_, tls) = watch::channel(api_server_config(&credentials));
+        let tls = api_server_config(&credentials);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let stop = CancellationToken::new();
