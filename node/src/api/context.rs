@@ -7,7 +7,6 @@ use super::error::{Denied, from_control, internal, unavailable};
 use super::limits::{LimitedKey, Scoped};
 use super::streaming;
 use super::view::Observed;
-use relupd_core::ids::NodeId;
 use relupd_core::message;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::{Applied, Command};
@@ -16,7 +15,6 @@ use relupd_core::state::rejection::Rejection;
 use relupd_core::state::{ClusterState, Outcome};
 use relupd_raft::ProposeError;
 use relupd_sys::clock::{monotonic, wall};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -211,16 +209,16 @@ impl ApiContext {
         }
     }
 
-    /// Proposes a drain or a removal. `checked` checks the quorum and builds the command, given the value for its
-    /// `unavailable` field. It is called again if another drain or removal was committed in between.
+    /// Proposes a drain or a removal. `checked` checks the quorum and builds the command. It is called again if
+    /// another drain or removal was committed in between.
     pub(crate) async fn propose_checked(
         &self,
         actor: Actor,
-        checked: impl Fn(&ClusterState, Option<BTreeSet<NodeId>>) -> Result<Command, Status>,
+        checked: impl Fn(&ClusterState) -> Result<Command, Status>,
     ) -> Result<(), Status> {
         loop {
             let state = self.fresh_state().await?;
-            let command = checked(&state, Some(state.unavailable()))?;
+            let command = checked(&state)?;
             match self.submit(actor.clone(), command).await? {
                 Ok(Ok(_)) => return Ok(()),
                 Ok(Err(Rejection::StaleQuorumCheck)) => {}

@@ -62,9 +62,7 @@ impl AppHost for HostContext {
             }
             AppQuery::Verdict(changes) => {
                 let changes = serde_json::from_slice(&changes).map_err(|error| causes(&error))?;
-                let verdict = self.verdict(app, &changes).await?;
-                answer.verdict = verdict.to_string();
-                answer.data = to_json(&verdict)?;
+                answer.data = to_json(&self.verdict(app, &changes).await?)?;
             }
             AppQuery::Errors(_) => {
                 self.vm(app)?;

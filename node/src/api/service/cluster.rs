@@ -125,7 +125,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let state = self.0.fresh_state().await?;
         let request = request.into_inner();
         let node = resolve::node(&state, &request.node)?;
-        let checked = |state: &ClusterState, unavailable| {
+        let checked = |state: &ClusterState| {
             let voters = self.0.member()?.cluster.raft_status().membership.voters.clone();
             if voters.iter().eq([&node.raft_id])
                 && let Some(reason) = needs_voter(state, node)
@@ -137,7 +137,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
             {
                 return Err(costs_quorum(reason));
             }
-            Ok(Command::RemoveNode { node: node.id, unavailable })
+            Ok(Command::RemoveNode { node: node.id, unavailable: Some(state.unavailable()) })
         };
         self.0.propose_checked(actor, checked).await?;
         Ok(Response::new(v1::RemoveNodeResponse { node_id: node.id.to_string(), name: node.name.clone() }))

@@ -145,7 +145,7 @@ impl v1::node_service_server::NodeService for NodeApi {
         let until = lasts.map(end_after).transpose()?;
         let state = self.0.fresh_state().await?;
         let node = resolve::node(&state, &node)?.id;
-        let checked = |state: &ClusterState, unavailable| {
+        let checked = |state: &ClusterState| {
             let drain = Drain { until, keeps_apps: keep_apps };
             if !force && let Some(reason) = view::quorum::drain_costs_quorum(&self.0.observed(), state, node)
             {
@@ -154,7 +154,7 @@ impl v1::node_service_server::NodeService for NodeApi {
             if !keep_apps && !allow_downtime {
                 self.refuse_downtime(state, node)?;
             }
-            Ok(Command::DrainNode { node, drain, unavailable })
+            Ok(Command::DrainNode { node, drain, unavailable: Some(state.unavailable()) })
         };
         self.0.propose_checked(actor, checked).await?;
         Ok(Response::new(v1::DrainNodeResponse { node: Some(self.now(node)?) }))
