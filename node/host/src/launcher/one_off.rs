@@ -71,10 +71,8 @@ pub struct CommandOutput {
     /// Set together with the last output.
     pub end: Option<CommandEnd>,
     /// `text` is not exactly what the command wrote.
-    #[serde(default)]
     pub is_altered: bool,
     /// Set together with `end`, if some of the output came from stderr.
-    #[serde(default)]
     pub has_stderr: bool,
 }
 

@@ -34,7 +34,6 @@ pub(crate) struct Identity {
     /// The nodes that have a Mnesia schema in the working directory.
     pub(crate) schemas: Vec<String>,
     /// Why the working directory could not be searched for schemas.
-    #[serde(default)]
     pub(crate) search_failure: Option<String>,
 }
 

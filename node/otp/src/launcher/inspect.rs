@@ -31,7 +31,6 @@ pub struct ProcessFacts {
     pub is_named: bool,
     pub shows_cookie: bool,
     /// Whether it is writing a crash dump.
-    #[serde(default)]
     pub is_dumping: bool,
     /// Crash dumps that every user on the host can read.
     pub public_dumps: BTreeSet<PathBuf>,
@@ -47,10 +46,8 @@ pub struct ProcessFacts {
 pub struct Holdings {
     pub data_files: Vec<DataFile>,
     /// Its working directory.
-    #[serde(default)]
     pub directory: PathBuf,
     /// Fingerprints, by name.
-    #[serde(default)]
     pub variables: BTreeMap<String, Digest>,
 }
 
