@@ -170,7 +170,7 @@ impl<'a> StateName<'a> {
 }
 
 impl<'a> Reports<'a> {
-    /// Gossip can lag behind the log, and older daemons gossip no state. So a verdict in the log comes first, except for a
+    /// Chooses the state to show. Gossip can lag behind the log, so a verdict in the log comes first, except for a
     /// hang, which the log cannot record, and a crash, which it may record only after the next boot.
     #[must_use]
     pub fn state(&self) -> StateName<'a> {
