@@ -70,13 +70,8 @@ impl LedgerFile {
         &self,
         newest: Option<Generation>,
     ) -> Result<(LedgerEntry, Option<LedgerError>), LedgerError> {
-        let bytes = match fs::read(&self.path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Ok((LedgerEntry::default(), None));
-            }
-            Err(source) => return Err(self.io("read", source)),
-        };
+        let bytes = durable::if_found(fs::read(&self.path)).map_err(|source| self.io("read", source))?;
+        let Some(bytes) = bytes else { return Ok((LedgerEntry::default(), None)) };
         match recover(&bytes, newest) {
             (entry, None) => Ok((entry, None)),
             (entry, Some(reason)) => {

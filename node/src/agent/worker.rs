@@ -22,7 +22,7 @@ use relupd_core::state::app::{Assignment, Order};
 use relupd_core::state::command::{Command, Report};
 use relupd_core::{AnyError, chain};
 use relupd_host::driver::checks::cannot_manage;
-use relupd_sys::clock::{Monotonic, monotonic};
+use relupd_sys::clock::{Monotonic, monotonic, sleep_until};
 use relupd_sys::fail_point;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -228,7 +228,7 @@ impl Worker {
             () = pushed(&mut self.differs) => {}
             () = pushed(&mut self.judgement) => {}
             () = pushed(&mut self.rejoin) => {}
-            () = reach(until) => {}
+            () = sleep_until(until) => {}
         }
     }
 
@@ -324,13 +324,6 @@ fn target(effect: &Effect) -> Option<&Revision> {
 async fn pushed<T>(receiver: &mut watch::Receiver<T>) {
     if receiver.changed().await.is_err() {
         std::future::pending::<()>().await;
-    }
-}
-
-async fn reach(until: Option<Monotonic>) {
-    match until {
-        Some(until) => tokio::time::sleep(until.since(monotonic())).await,
-        None => std::future::pending().await,
     }
 }
 

@@ -182,11 +182,8 @@ impl TaskWorker {
 
     async fn is_noted(&self) -> Result<bool, AnyError> {
         let path = self.note();
-        match blocking(move || std::fs::read_to_string(&path)).await {
-            Ok(noted) => Ok(noted == self.id.to_string()),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
-            Err(error) => Err(causes(&error).into()),
-        }
+        let noted = blocking(move || durable::if_found(std::fs::read_to_string(&path))).await;
+        Ok(noted.map_err(|error| causes(&error))? == Some(self.id.to_string()))
     }
 
     async fn report(&self, printed: Printed, end: Option<TaskEnd>) -> Result<(), AnyError> {

@@ -207,13 +207,10 @@ fn apply(machine: &mut Replicated, actor: &Actor, command: Command) -> Result<()
 }
 
 fn read(path: &Path) -> Result<Option<RecoveryRequest>, RecoverError> {
-    let bytes = match std::fs::read(path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(RecoverError::File { path: path.to_owned(), source }),
-    };
-    let request = serde_json::from_slice(&bytes);
-    request.map(Some).map_err(|source| RecoverError::Damaged { path: path.to_owned(), source })
+    let bytes = durable::if_found(std::fs::read(path));
+    let bytes = bytes.map_err(|source| RecoverError::File { path: path.to_owned(), source })?;
+    let request = bytes.map(|bytes| serde_json::from_slice(&bytes)).transpose();
+    request.map_err(|source| RecoverError::Damaged { path: path.to_owned(), source })
 }
 
 fn path(state_dir: &Path) -> PathBuf {

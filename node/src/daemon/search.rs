@@ -11,7 +11,7 @@ use relupd_core::ids::{ClusterId, NodeId};
 use relupd_net::membership::{Gossip, NodeAddresses};
 use relupd_net::transport::{Binding, MulticastGroup, Protocol, Transport};
 use relupd_raft::quic::AddressBook;
-use relupd_sys::clock::{Monotonic, monotonic};
+use relupd_sys::clock::{Monotonic, monotonic, sleep_until};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
@@ -108,13 +108,6 @@ async fn search(
                 Ok(_) | Err(_) => {}
             },
         }
-    }
-}
-
-async fn sleep_until(at: Option<Monotonic>) {
-    match at {
-        Some(at) => sleep(at.since(monotonic())).await,
-        None => std::future::pending().await,
     }
 }
 

@@ -19,6 +19,14 @@ pub fn monotonic() -> Monotonic {
     Monotonic::from_start(instant().saturating_duration_since(start))
 }
 
+/// Sleeps until `deadline`, or forever if there is none.
+pub async fn sleep_until(deadline: Option<Monotonic>) {
+    match deadline {
+        Some(deadline) => tokio::time::sleep(deadline.since(monotonic())).await,
+        None => std::future::pending().await,
+    }
+}
+
 /// The wall clock, for certificates and for display. Never use it for a deadline.
 #[must_use]
 #[expect(clippy::disallowed_methods, reason = "the one place that reads the wall clock")]

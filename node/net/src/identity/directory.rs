@@ -101,11 +101,8 @@ impl IdentityDirectory {
     /// Loads the identity. `name` is the host's current name.
     pub fn load(&self, name: &str) -> Result<Stored, DirectoryError> {
         let file = self.file();
-        let text = match fs::read_to_string(&file) {
-            Ok(text) => text,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Stored::Empty),
-            Err(error) => return Err(io_error("read", &file)(error)),
-        };
+        let text = durable::if_found(fs::read_to_string(&file)).map_err(io_error("read", &file))?;
+        let Some(text) = text else { return Ok(Stored::Empty) };
         refuse_exposed(&file, 0o600)?;
         let mut content: Content =
             serde_json::from_str(&text).map_err(|_| self.damaged("it is not a valid identity file"))?;

@@ -70,12 +70,9 @@ pub struct GenerationError {
 /// increasing if the clock is set back.
 pub fn raise_generation(path: &Path, wall: Timestamp) -> Result<u64, GenerationError> {
     let failed = |source| GenerationError { path: path.to_owned(), source };
-    let kept = match fs::read_to_string(path) {
-        // A corrupt file is treated as missing.
-        Ok(text) => text.trim().parse().ok(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(error) => return Err(failed(error)),
-    };
+    let text = durable::if_found(fs::read_to_string(path)).map_err(failed)?;
+    // A corrupt file is treated as missing.
+    let kept = text.and_then(|text| text.trim().parse().ok());
     let generation = next(kept, u64::try_from(wall.as_millisecond()).unwrap_or(0));
     durable::replace(path, format!("{generation}\n").as_bytes(), 0o644).map_err(failed)?;
     Ok(generation)

@@ -84,12 +84,10 @@ impl Observed {
 
     /// The error that the node reports for this app. An app that was stopped by a drain is not unhealthy.
     pub(crate) fn trouble(&self, state: &ClusterState, node: NodeId, app: &AppName) -> Option<&str> {
-        let is_relevant = !self.is_silent(node) && !state.present(node).is_ok_and(NodeRecord::stops_apps);
-        if !is_relevant {
+        if state.present(node).is_ok_and(NodeRecord::stops_apps) {
             return None;
         }
-        let member = self.gossip.members.get(&node)?;
-        member.facts.apps.get(app)?.trouble.as_deref()
+        self.app(node, app)?.trouble.as_deref()
     }
 
     /// What the node says about an app, unless it is unreachable.
