@@ -83,14 +83,16 @@ async fn keep_frees_disk_space_even_on_a_host_that_was_down_and_preserves_other_
 #[tokio::test(flavor = "multi_thread")]
 async fn removing_a_release_keeps_the_libraries_that_it_shares() {
     let mut test = TestCluster::prepared(1).await;
-    test.cluster.set_environment("RELUPD_SHARED_LAYOUT", "0.1.0 0.4.0");
+    test.cluster.set_environment("RELUPD_SHARED_LAYOUT", "0.1.0 0.2.0 0.4.0");
     test.cluster.form().await.unwrap();
-    test.install(&["0.1.0", "0.4.0"], &quick()).await;
+    test.install(&["0.1.0", "0.2.0", "0.4.0"], &quick()).await;
+    // The rollback target cannot be removed, so another release comes between.
+    roll(&test, "0.2.0").await;
     roll(&test, "0.4.0").await;
     let (ctl, root) = (test.ctl(), root(&test, "n1"));
     assert!(root.join("lib/shop-0.1.0").exists());
     ctl.run(&["release", "rm", "0.1.0"]).await.unwrap();
-    wait_for_names(&root.join("releases"), &["0.4.0", "RELEASES", "start_erl.data"]).await;
+    wait_for_names(&root.join("releases"), &["0.2.0", "0.4.0", "RELEASES", "start_erl.data"]).await;
     wait_for_names(&root.join("versions/.removed"), &[]).await;
     assert!(!root.join("lib/shop-0.1.0").exists() && !root.join("versions/.left").exists());
     crash(&test, 0).await;
