@@ -31,15 +31,18 @@ pub(crate) fn too_old(place: &str, version: &str) -> Message {
 }
 
 impl Session {
-    /// Returns the session, unless its daemon is older than the previous release.
-    pub(crate) async fn require_supported(self) -> anyhow::Result<Self> {
+    /// Returns the session, unless its daemon is older than the previous release. `is_local` means the cluster of `--local`.
+    pub(crate) async fn require_supported(self, is_local: bool) -> anyhow::Result<Self> {
         let Some(version) = self.find_version().await?.filter(|version| is_too_old(version)) else {
             return Ok(self);
         };
         let refusal = match self.target {
             Target::Remote(_) => too_old("the connected node", &version),
-            Target::Socket(_) => too_old("this host", &version)
-                .with_hint("for the local cluster of a project, run `relupctl local stop` instead"),
+            Target::Socket(_) if is_local => message!(
+                "the local cluster runs relupd {version}, which is too old";
+                hint: "run `relupctl local stop`; the next deploy starts it with the installed relupd"
+            ),
+            Target::Socket(_) => too_old("this host", &version),
         };
         Err(refusal.into())
     }

@@ -136,7 +136,7 @@ impl Scope {
 
     /// Connects to the cluster. Fails if the daemon is older than the previous release.
     pub(crate) async fn connect(&self) -> anyhow::Result<Session> {
-        self.connect_to_any_version().await?.require_supported().await
+        self.connect_to_any_version().await?.require_supported(self.global.target.local).await
     }
 
     /// Connects for a command that the upgrade of an old cluster needs, and that every released daemon understands.
@@ -155,7 +155,7 @@ impl Scope {
             return self.connect().await;
         }
         let source = Target::of_source(&context, &Contexts::read()?, |name| std::env::var_os(name))?;
-        Session::open(source, *output, *verbose, *timeout).await?.require_supported().await
+        Session::open(source, *output, *verbose, *timeout).await?.require_supported(false).await
     }
 
     /// The context that the spec names for the selected environment, or at its top if none is selected.

@@ -40,6 +40,7 @@ pub(super) async fn expect_paused_rollout_to_end(mut disks: Disks, rollout: &str
 pub(super) async fn expect_recovered_rollout_to_end(mut disks: Disks, rollout: &str, ending: Ending) {
     disks.start(3);
     let ctl = disks.ctl_on(3);
+    wait_for_note(&ctl, "which waits for a quorum").await;
     run_when_ready(&ctl, &["cluster", "recover", "--lost", "web-1", "--lost", "web-2", "--yes"]).await;
     wait_until_live(&ctl).await;
     match ending {
@@ -55,13 +56,18 @@ async fn carry_on(ctl: &Ctl, rollout: &str, command: &str, phase: &str) {
     wait_for_phase(ctl, rollout, phase).await;
 }
 
-async fn expect_blocked_raise(ctl: &Ctl, rollout: &str) {
-    let is_named = async || {
-        let status = ctl.run(&["status"]).await?.stdout;
-        anyhow::ensure!(status.contains("which waits for unreachable web-1"), "{status}");
+/// Waits until `status` has this text, and returns its output.
+async fn wait_for_note(ctl: &Ctl, text: &str) -> String {
+    let is_shown = async || {
+        let status = ctl.try_run(&["status"]).await?.stdout;
+        anyhow::ensure!(status.contains(text), "{status}");
         Ok(Some(status))
     };
-    let status = wait::until("status names the dead host", PATIENCE, is_named).await.unwrap();
+    wait::until("status says what the raise waits for", PATIENCE, is_shown).await.unwrap()
+}
+
+async fn expect_blocked_raise(ctl: &Ctl, rollout: &str) {
+    let status = wait_for_note(ctl, "which waits for unreachable web-1").await;
     assert_says(&status, &["upgraded nodes manage no apps", "relupctl node remove web-1"]);
     let refusal = ctl.expect_refusal(&["rollout", "resume", rollout]).await.unwrap();
     assert_says(&refusal, &["manages no apps", "relupctl status"]);

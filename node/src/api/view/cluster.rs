@@ -183,7 +183,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState, tolerance: Message) -> V
     notes.extend(app_notes(state));
     notes.extend(super::libraries::notes(state, input.observed));
     notes.extend(versions(input, state));
-    notes.extend(super::format::note(state, input.observed));
+    notes.extend(super::format::note(state, input.observed, input.unconfirmed.is_none()));
     notes
 }
 

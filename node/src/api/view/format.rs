@@ -6,9 +6,9 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::node::NodeRecord;
 use relupd_core::{Message, message};
 
-pub(super) fn note(state: &ClusterState, observed: &Observed) -> Option<Message> {
+pub(super) fn note(state: &ClusterState, observed: &Observed, has_quorum: bool) -> Option<Message> {
     if !state.is_live() {
-        return waiting(state, |node| observed.is_silent(node.id));
+        return waiting(state, has_quorum, |node| observed.is_silent(node.id));
     }
     let next = state.next_format()?;
     Some(message!(
@@ -18,9 +18,11 @@ pub(super) fn note(state: &ClusterState, observed: &Observed) -> Option<Message>
 }
 
 /// Says which nodes the automatic raise is waiting for. `None` until the state has arrived.
-fn waiting(state: &ClusterState, is_dead: impl Fn(&NodeRecord) -> bool) -> Option<Message> {
+fn waiting(state: &ClusterState, has_quorum: bool, is_dead: impl Fn(&NodeRecord) -> bool) -> Option<Message> {
     state.present_nodes().next()?;
-    let (dead, old): (Vec<_>, Vec<_>) = state.nodes_blocking_raise().partition(|node| is_dead(node));
+    // Neither an upgrade nor a removal is possible without a quorum.
+    let blocking = state.nodes_blocking_raise().filter(|_| has_quorum);
+    let (dead, old): (Vec<_>, Vec<_>) = blocking.partition(|node| is_dead(node));
     let names = |nodes: &[&NodeRecord]| Vec::from_iter(nodes.iter().map(|node| &*node.name)).join(", ");
     let (mut awaited, mut remedies) = (Vec::new(), Vec::new());
     if !old.is_empty() {
