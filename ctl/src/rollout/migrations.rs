@@ -31,11 +31,11 @@ fn has_nothing_to_compare(error: &ServerError) -> bool {
     error.has_code("invalid")
 }
 
-/// Warns of migrations that a rollback keeps, and checks real requests. Health checks rarely use the changed tables.
+/// Warns of migrations that an automatic rollback keeps, and checks real requests. Health checks rarely use the changed
+/// tables. A manual rollback has gates for that.
 pub(crate) async fn report_after_rollback(session: &Session, rollout: &v1::Rollout) {
     let Some(summary) = &rollout.summary else { return };
-    let is_manual = summary.goal() == v1::PlanGoal::Earlier && summary.phase() == v1::Phase::Completed;
-    if !is_manual && summary.phase() != v1::Phase::Reverted {
+    if summary.phase() != v1::Phase::Reverted {
         return;
     }
     let kept = kept_under(session, &summary.app, "").await;

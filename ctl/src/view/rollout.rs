@@ -103,6 +103,7 @@ pub(crate) fn rollout_text(rollout: &v1::Rollout, now: Timestamp, verbose: bool)
     }
     parts.extend(rollout.summary.as_ref().and_then(|summary| leaving_text(summary, &rollout.leaving)));
     parts.extend(left_behind_text(rollout));
+    parts.extend(restored_spec_text(rollout));
     parts.extend(observed_text(&rollout.nodes, verbose));
     parts.extend(warnings_text(&rollout.nodes));
     parts.extend(cost_table(&rollout.nodes, verbose));
@@ -189,6 +190,22 @@ fn leaving_text(rollout: &v1::RolloutSummary, leaving: &[String]) -> Option<Stri
         None => Some(format!("once every node is done, {ending}")),
         Some(Exit::Done) => Some(ending),
         Some(_) => None,
+    }
+}
+
+/// What has become of the spec that a failed deploy brought.
+pub(crate) fn restored_spec_text(rollout: &v1::Rollout) -> Option<String> {
+    let app = &rollout.summary.as_ref()?.app;
+    match rollout.spec_restored() {
+        v1::SpecRestored::Unspecified => None,
+        v1::SpecRestored::Whole => Some("the previous spec is back".to_owned()),
+        v1::SpecRestored::ExceptProtection => {
+            let note = message!(
+                "the previous spec is back, but the site stays private";
+                hint: "to open it again, run `relupctl app make-public {app}`"
+            );
+            Some(with_hints(&note.line()))
+        }
     }
 }
 

@@ -279,6 +279,7 @@ pub fn rollout<const N: usize>(phase: Phase, steps: [Step; N]) -> Rollout {
         ended_at: None,
         failing_first: false,
         watches_peers: false,
+        spec_restored: None,
         tasks: vec![],
     }
 }
@@ -306,6 +307,7 @@ pub fn cluster_with(rollout: Rollout) -> ClusterState {
         late_crashes: Vec::new(),
         site_failure: None,
         stuck_replacement: None,
+        spec_trial: None,
         maintenance: None,
         https: Arc::default(),
         cluster: None,

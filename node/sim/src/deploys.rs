@@ -21,6 +21,11 @@ pub enum SpecEdit {
     /// A value of the variable that the app's behaviour depends on.
     Variable(u64),
     LongerRevertDeadline,
+    /// Behind the proxy, replaces the app's domain with one of two, and sets or removes one of two lists of visitors.
+    Site {
+        domain: u64,
+        allow: Option<u64>,
+    },
     Method(MethodPolicy),
     CrashGate(GateAction),
     /// Sets `already_unhealthy` and `unreachable` to `"refuse"`, or removes both keys.
@@ -37,6 +42,12 @@ impl SpecEdit {
                 spec.environment.insert(VARIABLE.to_owned(), value.to_string());
             }
             Self::LongerRevertDeadline => policy.revert_deadline += Duration::from_secs(1),
+            Self::Site { domain, allow } => {
+                if let Some(proxy) = &mut spec.proxy {
+                    proxy.domains = [format!("{}-{domain}.example.com", spec.name)].into();
+                    proxy.allow = allow.iter().map(|network| format!("10.{network}.0.0/16")).collect();
+                }
+            }
             Self::Method(method) => policy.method = method,
             Self::CrashGate(action) => {
                 let actions = [(Signal::Crashes, action)].into();

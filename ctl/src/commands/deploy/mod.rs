@@ -32,9 +32,6 @@ use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
 
-const SPEC_STAYS: &str =
-    "note: the cluster keeps the new spec for the next rollout; fix it or undo it, and deploy again";
-
 pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit> {
     suggestions::deploy_with(args.repeated());
     let selected = scope.select()?;
@@ -62,8 +59,7 @@ pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
     let exit = match next {
         Next::Start { plan, changes_spec } => {
             let started = start::request(&session, plan, args.exception.clone()).await?;
-            let background =
-                Background { shown_reasons, note_on_failure: changes_spec.then_some(SPEC_STAYS) };
+            let background = Background { shown_reasons, changes_spec };
             watch::run_after(session.clone(), view::rollout::summary(&started)?.id.clone(), background)
                 .await?
         }

@@ -32,8 +32,8 @@ pub(crate) async fn run(session: Session, rollout: String) -> anyhow::Result<Exi
 pub(crate) struct Background {
     /// The reasons for a restart that the plan has already shown.
     pub(crate) shown_reasons: Vec<String>,
-    /// Printed if the rollout is refused or rolled back.
-    pub(crate) note_on_failure: Option<&'static str>,
+    /// Whether the rollout brings another spec than the app had.
+    pub(crate) changes_spec: bool,
 }
 
 pub(crate) async fn run_after(
@@ -81,8 +81,13 @@ impl Watch {
 
     async fn report(&self, session: &Session, rollout: &v1::Rollout, exit: Exit) {
         super::migrations::report_after_rollback(session, rollout).await;
-        if let (Exit::Refused | Exit::Halted, Some(note)) = (exit, self.background.note_on_failure) {
-            session.format.note(note);
+        let keeps_spec =
+            self.background.changes_spec && rollout.spec_restored() == v1::SpecRestored::Unspecified;
+        if matches!(exit, Exit::Refused | Exit::Halted) && keeps_spec {
+            session.format.note(message!(
+                "note: the cluster keeps the new spec; fix it or undo it, and deploy again";
+                hint: "from format 16 on, a failed deploy restores the previous spec; see `relupctl cluster status`"
+            ));
         }
         if exit != Exit::Done
             && let Some(summary) = &rollout.summary

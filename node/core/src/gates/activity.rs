@@ -1,7 +1,7 @@
 //! What a node is doing with an app, which decides what its samples mean.
 
 use crate::ids::{AppName, NodeId, ReleaseVersion, RolloutId};
-use crate::spec::{AppSpec, DriverKind, Gates};
+use crate::spec::{AppSpec, DriverKind, GateAction, Gates, Signal};
 use crate::state::ClusterState;
 use crate::state::release::ReleaseId;
 use crate::state::rollout::{Rollout, Step};
@@ -71,6 +71,8 @@ pub struct Subject {
     pub has_vm: bool,
     /// Whether the processes keep the state that the old code built.
     pub is_hot: bool,
+    /// Whether `to` has run before `from`. It is then judged only by whether it takes the site down.
+    pub goes_back: bool,
     pub bake: Duration,
     /// The longer of the canary's bake and the other nodes'.
     pub longest_bake: Duration,
@@ -92,12 +94,25 @@ impl Subject {
             gates: spec.upgrade.gates.as_deref().cloned().unwrap_or_default(),
             has_vm: spec.driver == DriverKind::Erlang,
             is_hot: true,
+            goes_back: false,
             bake: spec.upgrade.bake,
             longest_bake: spec.upgrade.longest_bake(),
             longest_wait: spec.upgrade.progress_deadline / 2,
             interval: spec.health.interval,
             failed_after: spec.health.unhealthy_after,
         }
+    }
+
+    /// This trial as a return to an earlier revision. The faults that it had are accepted, so only an outage counts,
+    /// and with `allows_downtime` that is only reported.
+    #[must_use]
+    pub fn going_back(self, allows_downtime: bool) -> Self {
+        let action = |signal| match self.gates.action_in_outage(signal, false) {
+            GateAction::Fail if allows_downtime => (signal, GateAction::Warn),
+            action => (signal, action),
+        };
+        let actions = [Signal::ServerErrors, Signal::Latency].map(action).into();
+        Self { gates: Gates { actions, ..Gates::default() }, goes_back: true, ..self }
     }
 }
 

@@ -46,14 +46,20 @@ impl Judgement {
             observed: None,
         };
         if trial.subject.has_vm {
-            judgement.add_signals(trial, history);
+            if trial.subject.goes_back {
+                judgement.add_outage(trial, traffic_before(trial, history), 0);
+            } else {
+                judgement.add_signals(trial, history);
+            }
             // A VM is slowest to report just when much crashes.
             let awaits_load = trial.sees_requests.is_none() && age < FIRST_JUDGEMENT_WITHIN;
             judgement.is_pending |= awaits_load;
             judgement.is_pending &= age < trial.subject.bake + trial.subject.longest_wait;
             judgement.observed = Some(observed(trial));
         }
-        judgement.add_requests(trial);
+        if !trial.subject.goes_back {
+            judgement.add_requests(trial);
+        }
         judgement.add_queries(trial);
         judgement
     }
@@ -93,8 +99,8 @@ impl Judgement {
             }
         }
         let recent = history.baseline_of(&trial.subject.from.version).map(Baseline::recent);
-        let before = recent.filter(|recent| recent.received() >= FEWEST_REQUESTS).unwrap_or(reference.totals);
-        let outage = self.add_outage(trial, before, count_spreading(trial, &reference));
+        let outage =
+            self.add_outage(trial, traffic_before(trial, history), count_spreading(trial, &reference));
         if !reference.is_usable() {
             return self.warnings.extend(trial.lost.is_none().then_some(Finding::NoBaseline));
         }
@@ -163,6 +169,13 @@ impl Judgement {
             }
         }
     }
+}
+
+/// The requests that the previous release has served: recently on this node, or else anywhere.
+fn traffic_before(trial: &Trial, history: &History) -> Rates {
+    let recent = history.baseline_of(&trial.subject.from.version).map(Baseline::recent);
+    let recent = recent.filter(|recent| recent.received() >= FEWEST_REQUESTS);
+    recent.unwrap_or_else(|| Reference::new(history, trial).totals)
 }
 
 /// Sums up the trial's requests and crashes. Counts with a gap are unknown, because they would look better than they were.

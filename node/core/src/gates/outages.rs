@@ -42,10 +42,12 @@ pub(super) fn suspected(trial: &Trial, before: Rates, new_crashes: u64) -> Optio
     }
     let is_better = |then: &Rates, (least, level): (u64, f64)| {
         let by_chance = chance(failed(&here), failed(then), here.received() as f64 / then.received() as f64);
-        failed(&here) >= least && 10 * failed(then) <= then.received() && by_chance <= level
+        // The release that a rollback leaves has passed its health checks, so it counts as working until shown otherwise.
+        let is_likely = by_chance <= level || trial.subject.goes_back;
+        failed(&here) >= least && 10 * failed(then) <= then.received() && is_likely
     };
     let (peers, elsewhere) = on_peers(trial, outage, true);
-    let elsewhere = Some(elsewhere).filter(|rates| is_better(rates, (LEAST, LEVEL)));
+    let elsewhere = Some(elsewhere).filter(|rates| rates.received() > 0 && is_better(rates, (LEAST, LEVEL)));
     let reference = Some(before).filter(|rates| is_better(rates, (LEAST, LEVEL))).or(elsewhere);
     // Peers that are idle or already upgraded cannot rule out a dependency, so a cluster waits longer for it to return.
     let is_unclear = elsewhere.is_none() && !trial.peers.is_empty() && !is_shared;

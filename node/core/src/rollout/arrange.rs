@@ -56,7 +56,8 @@ impl Draft {
                 Some(_) | None => is_requested.then_some(LeftOut::Requested),
             };
         }
-        let is_committed = !self.renews_settings && app.current.as_ref() == Some(&self.to);
+        let keeps_settings = !self.renews_settings && self.secrets.is_empty();
+        let is_committed = keeps_settings && app.current.as_ref() == Some(&self.to);
         if is_committed && self.steps.iter().all(|step| step.skip.is_some()) {
             if self.leaving.is_empty() {
                 return Err(Rejection::NothingToDo { app: self.app, version: self.to.version.clone() });

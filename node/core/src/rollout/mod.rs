@@ -14,6 +14,7 @@ mod quorum;
 pub mod reconciler;
 mod recovery;
 mod relups;
+pub mod secrets;
 pub(crate) mod stale_state;
 mod tasks;
 mod unreachable;

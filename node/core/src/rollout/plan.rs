@@ -2,6 +2,7 @@
 
 use super::assessment::UNREACHABLE_AFTER;
 use super::relups::{can_be_hot, refuse_against_tls};
+use super::secrets::{self, Undo, Versions, rollback_target};
 use crate::driver::{Condition, Method, Revision, Running};
 use crate::format::FactOrText;
 use crate::ids::{AppName, NodeId, ReleaseVersion, SettingsId};
@@ -28,12 +29,13 @@ pub enum Goal {
     Settings,
     /// The same revision in a new VM, on one node or on all.
     Restart { only: Option<NodeId> },
+    /// A new VM on all nodes, with the newest values of the secrets that the app runs with.
+    RestartWithSecrets,
     /// A revision from the app's history.
     Earlier {
         /// Defaults to the most recent usable revision before the current one.
         to: Option<RevisionId>,
-        /// Only the release goes back.
-        keeps_settings: bool,
+        undo: Undo,
     },
     /// Restart an unmanaged app under relupd, at the same version.
     Adopt,
@@ -41,7 +43,11 @@ pub enum Goal {
 
 impl Goal {
     /// A plain rollback.
-    pub const PREVIOUS: Self = Self::Earlier { to: None, keeps_settings: false };
+    pub const PREVIOUS: Self = Self::Earlier { to: None, undo: Undo::Revision };
+
+    const fn is_restart(&self) -> bool {
+        matches!(self, Self::Restart { .. } | Self::RestartWithSecrets)
+    }
 }
 
 /// A plan without an id; `SavePlan` assigns one.
@@ -57,6 +63,8 @@ pub struct Draft {
     pub purpose: Purpose,
     /// `to` gets the settings from the spec, identified by the plan's number.
     pub renews_settings: bool,
+    /// These replace the secrets in the settings of `to`.
+    pub secrets: Versions,
     /// Nodes that the app is removed from when the rollout completes, because the spec does not match them.
     pub leaving: Vec<NodeId>,
     pub runs_tasks: bool,
@@ -74,6 +82,7 @@ impl Draft {
             steps,
             purpose,
             renews_settings,
+            secrets,
             leaving,
             runs_tasks,
             proposal,
@@ -86,6 +95,7 @@ impl Draft {
             steps,
             purpose,
             renews_settings,
+            secrets,
             leaving,
             runs_tasks,
             proposal,
@@ -99,8 +109,25 @@ struct Target<'a> {
     release: &'a ReleaseRecord,
     settings: SettingsId,
     renews_settings: bool,
+    /// These replace the secrets in `settings`.
+    secrets: Versions,
     /// The spec that all nodes will run with.
     spec: AppSpec,
+}
+
+impl<'a> Target<'a> {
+    /// A revision that the app has run with, apart from these secrets.
+    fn known(
+        state: &'a ClusterState,
+        app: &App,
+        revision: &RevisionId,
+        secrets: Versions,
+    ) -> Result<Self, Rejection> {
+        let release = state.release(&revision.name, &revision.version)?;
+        let mut spec = app.spec_with(revision.settings);
+        spec.secrets.extend(secrets.clone());
+        Ok(Self { release, settings: revision.settings, renews_settings: false, secrets, spec })
+    }
 }
 
 /// Plans a goal for every instance of an app, skipping nodes that already meet it. Sorts by node name, canary first.
@@ -127,7 +154,7 @@ pub fn draft(state: &ClusterState, name: &AppName, goal: &Goal) -> Result<Draft,
     refuse_trials(state, app)?;
     let steps = steps(state, app, goal, &target);
     let leaving = match goal {
-        Goal::Restart { .. } | Goal::Adopt => Vec::new(),
+        Goal::Restart { .. } | Goal::RestartWithSecrets | Goal::Adopt => Vec::new(),
         Goal::Version(_) | Goal::Settings | Goal::Earlier { .. } => state.misplaced(app),
     };
     let runs_tasks = matches!(goal, Goal::Version(_))
@@ -143,7 +170,7 @@ pub fn draft(state: &ClusterState, name: &AppName, goal: &Goal) -> Result<Draft,
         return Err(Rejection::NothingToDo { app: name.clone(), version: target.release.id.version.clone() });
     }
     refuse_settings_by_hot_upgrade(app, goal, &steps)?;
-    if !matches!(goal, Goal::Restart { .. }) {
+    if !goal.is_restart() {
         refuse_against_tls(&target.spec, target.release, &steps)?;
     }
     Ok(Draft {
@@ -153,6 +180,7 @@ pub fn draft(state: &ClusterState, name: &AppName, goal: &Goal) -> Result<Draft,
         steps,
         purpose: if matches!(goal, Goal::Earlier { .. }) { Purpose::Rollback } else { Purpose::Roll },
         renews_settings: target.renews_settings,
+        secrets: target.secrets,
         leaving,
         runs_tasks,
         proposal: None,
@@ -178,7 +206,7 @@ fn step_of(
 ) -> Option<PlanStep> {
     match goal {
         Goal::Restart { only } if only.is_some_and(|only| only != node) => None,
-        Goal::Restart { .. } => restart_of(state, app, node, target),
+        Goal::Restart { .. } | Goal::RestartWithSecrets => restart_of(state, app, node, target),
         Goal::Adopt => step_to(state, app, node, target)
             .filter(|step| step.because == FactOrText::Fact(Because::Adopted)),
         Goal::Version(_) | Goal::Settings | Goal::Earlier { .. } => step_to(state, app, node, target),
@@ -204,22 +232,24 @@ pub(super) fn mark_canary(app: &App, steps: &mut [PlanStep]) {
 fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<'a>, Rejection> {
     let name = || app.name().clone();
     let release = |revision: &RevisionId| state.release(&revision.name, &revision.version);
-    let returned = |revision: &RevisionId| {
-        let (release, settings) = (release(revision)?, revision.settings);
-        Ok(Target { release, settings, renews_settings: false, spec: app.spec_with(settings) })
-    };
     let current = || app.current.as_ref().ok_or_else(|| Rejection::NeverRolledOut { app: name() });
     let release = match goal {
         Goal::Version(version) => state.release(&app.spec.release, version)?,
         Goal::Settings => release(current()?)?,
-        Goal::Restart { .. } if !app.running => return Err(Rejection::Stopped { app: name() }),
-        Goal::Restart { .. } => release(current()?)?,
+        Goal::Restart { .. } | Goal::RestartWithSecrets if !app.running => {
+            return Err(Rejection::Stopped { app: name() });
+        }
+        Goal::RestartWithSecrets if !secrets::pending(app).is_empty() => {
+            return Target::known(state, app, current()?, secrets::pending(app));
+        }
+        Goal::Restart { .. } | Goal::RestartWithSecrets => release(current()?)?,
         Goal::Adopt => match &app.current {
-            Some(current) => return returned(current),
+            Some(current) => return Target::known(state, app, current, Versions::new()),
             None => found_release(state, app)?,
         },
-        Goal::Earlier { to, keeps_settings } => {
-            return returned(&rollback_target(state, app, to.as_ref(), *keeps_settings)?);
+        Goal::Earlier { to, undo } => {
+            let (revision, secrets) = rollback_target(state, app, to.as_ref(), *undo)?;
+            return Target::known(state, app, &revision, secrets);
         }
     };
     let runs_spec = |settings: &SettingsId| {
@@ -232,30 +262,15 @@ fn target<'a>(state: &'a ClusterState, app: &App, goal: &Goal) -> Result<Target<
     };
     let is_drifting = app.instances.values().any(|instance| !instance.differs.is_empty());
     let known = app.current.as_ref().map(|revision| revision.settings).filter(runs_spec);
-    let kept = if !is_drifting && !matches!(goal, Goal::Restart { .. }) { known } else { None };
+    let kept = if !is_drifting && !goal.is_restart() { known } else { None };
     let settings = kept.unwrap_or(SettingsId::UNNUMBERED);
     let renews_settings = kept.is_none();
     let unset = app.unset_secrets();
-    let applies_spec = renews_settings && !matches!(goal, Goal::Restart { .. });
+    let applies_spec = renews_settings && !goal.is_restart();
     if applies_spec && !unset.is_empty() {
         return Err(Rejection::SecretsNotSet { app: name(), names: unset });
     }
-    Ok(Target { release, settings, renews_settings, spec: app.spec.clone() })
-}
-
-fn rollback_target(
-    state: &ClusterState,
-    app: &App,
-    selected: Option<&RevisionId>,
-    keeps_settings: bool,
-) -> Result<RevisionId, Rejection> {
-    let kept = app.current.as_ref().filter(|_| keeps_settings);
-    // With the current settings, an earlier revision of the current release would change nothing.
-    let is_change = |earlier: &&RevisionId| kept.is_none_or(|current| !earlier.is_of(&current.release()));
-    let revision = selected
-        .or_else(|| state.earlier_revisions(app).find(is_change))
-        .ok_or_else(|| Rejection::NoEarlierRevision { app: app.name().clone() })?;
-    Ok(revision.release().with(kept.unwrap_or(revision).settings))
+    Ok(Target { release, settings, renews_settings, secrets: Versions::new(), spec: app.spec.clone() })
 }
 
 /// The one version that all nodes run without relupd.
@@ -481,9 +496,7 @@ fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duratio
         return None;
     }
     let current = app.current.as_ref()?;
-    let release = state.release(&current.name, &current.version).ok()?;
-    let settings = current.settings;
-    let target = Target { release, settings, renews_settings: false, spec: app.spec_with(settings) };
+    let target = Target::known(state, app, current, Versions::new()).ok()?;
     let heard = |node: &NodeId| silence.get(node).is_some_and(|silent| *silent < UNREACHABLE_AFTER);
     app.instances.iter().find_map(|(node, instance)| {
         if !heard(node) || !observed_without_order(instance) || waits_for_health(app, instance) {
@@ -502,6 +515,7 @@ fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duratio
             steps: vec![step],
             purpose: Purpose::CatchUp,
             renews_settings: false,
+            secrets: Versions::new(),
             leaving: Vec::new(),
             runs_tasks: false,
             proposal: None,

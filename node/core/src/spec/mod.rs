@@ -21,7 +21,8 @@ mod respell;
 mod settings;
 mod setup;
 pub(crate) mod template;
-pub(crate) mod upgrade;
+pub(crate) mod transition;
+mod upgrade;
 mod window;
 mod write;
 

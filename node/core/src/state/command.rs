@@ -201,6 +201,10 @@ pub enum Command {
         /// The revision gets the spec's settings, under this plan's number.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         renews_settings: bool,
+        /// Unless this is empty, the revision gets a copy of its settings with these versions of secrets, under this
+        /// plan's number.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        secrets: BTreeMap<String, u64>,
         /// Nodes that the app is removed from when the rollout completes.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         leaving: Vec<NodeId>,

@@ -20,6 +20,7 @@ impl Command {
         match self {
             Self::Fenced { command, .. } => command.since(),
             Self::ApplyApp { spec } => spec.format(),
+            Self::SavePlan { secrets, .. } if !secrets.is_empty() => Format::OF_0_7,
             Self::SavePlan { proposal, .. } => {
                 highest(proposal.iter().map(|proposal| proposal.spec.format()))
             }

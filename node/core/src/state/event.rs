@@ -13,6 +13,7 @@ use crate::state::app::https::HttpsEvent;
 use crate::state::app::incident::{Incident, VmSession};
 use crate::state::app::late_crash::RepeatedCrash;
 use crate::state::app::site::SiteFailure;
+use crate::state::app::spec_trial::SpecRestored;
 use crate::state::authority::rotation::RotationStep;
 use crate::state::release::Commit;
 use crate::state::rollout::failure::Failure;
@@ -95,6 +96,8 @@ pub enum EventDetail {
     AlertResolved(Alert),
     AppCreated,
     SpecChanged,
+    /// A deploy has failed, and the spec before it is back.
+    SpecRestored(SpecRestored),
     /// The app's removal was requested.
     RemovalOrdered,
     /// The app was removed, from this node or from all nodes.

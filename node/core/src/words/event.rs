@@ -10,6 +10,7 @@ use crate::state::app::Order;
 use crate::state::app::https::HttpsEvent;
 use crate::state::app::incident::{Incident, VmSession};
 use crate::state::app::late_crash::RepeatedCrash;
+use crate::state::app::spec_trial::SpecRestored;
 use crate::state::authority::rotation::RotationStep;
 use crate::state::command::TurnLoss;
 use crate::state::event::{Answer, Ending, Event, EventDetail};
@@ -84,6 +85,10 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         EventDetail::WebhookTested { name } => format!("test of webhook {name}"),
         EventDetail::AppCreated => format!("app {app} created"),
         EventDetail::SpecChanged => format!("spec of app {app} changed"),
+        EventDetail::SpecRestored(SpecRestored::Whole) => format!("previous spec of app {app} restored"),
+        EventDetail::SpecRestored(SpecRestored::ExceptProtection) => {
+            format!("previous spec of app {app} restored; its site stays private")
+        }
         EventDetail::RemovalOrdered => format!("app {app}: removal requested"),
         EventDetail::AppGone => format!("app {app} removed"),
         EventDetail::RunningOrdered { running } => {

@@ -102,6 +102,16 @@ fn about_halt(reason: &HaltReason, rollout: &Rollout, state: &ClusterState) -> O
                 ),
             })
         }
+        HaltReason::NodeFailed { node, failure: Failure::Gate { .. } | Failure::Health { .. } }
+            if rollout.plan.kind() == RolloutKind::Rollback && !rollout.plan.exemptions.allows_downtime =>
+        {
+            Some(Advice {
+                node: Some(*node),
+                problem: format!("{} does not work here, so the rollback has not completed", rollout.plan.to.version),
+                remedy: "deploy a fix; if the newer release must not run, repeat the rollback with `--allow-downtime`"
+                    .to_owned(),
+            })
+        }
         HaltReason::StillFailing { node, .. } => Some(Advice {
             node: Some(*node),
             problem: "this rollout may not upgrade a failing node".to_owned(),

@@ -9,6 +9,7 @@ use relupd_core::driver::Method;
 use relupd_core::format::{FactOrText, Format};
 use relupd_core::ids::{NodeId, RolloutId, SettingsId};
 use relupd_core::rollout::plan::{self, Draft, Goal};
+use relupd_core::rollout::secrets::Undo;
 use relupd_core::spec::{Listen, ListenBy, Overlap};
 use relupd_core::state::command::{Applied, Command};
 use relupd_core::state::rejection::Rejection;
@@ -271,7 +272,7 @@ fn a_rollback_to_a_selected_revision_undoes_all_later_ones() {
     apply_port(&mut world, "81");
     complete(&mut world, &Goal::Settings);
     complete(&mut world, &to("0.2.0"));
-    complete(&mut world, &Goal::Earlier { to: first, keeps_settings: false });
+    complete(&mut world, &Goal::Earlier { to: first, undo: Undo::Revision });
     assert_eq!(settled(&world), ["0.1.0 at port 80"; 2]);
     assert_eq!(history(&world), ["0.1.0 at port 80"]);
 }
@@ -284,7 +285,7 @@ fn a_rollback_can_keep_the_running_settings() {
     apply_port(&mut world, "82");
     complete(&mut world, &Goal::Settings);
     apply_port(&mut world, "83");
-    let goal = Goal::Earlier { to: None, keeps_settings: true };
+    let goal = Goal::Earlier { to: None, undo: Undo::Release };
 
     complete(&mut world, &goal);
     assert_eq!(settled(&world), ["0.1.0 at port 82"; 2]);

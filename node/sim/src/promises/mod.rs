@@ -1,4 +1,4 @@
-//! Checks for the promises S1 to S21. Each is a function whose name states the promise. They compare replicated states,
+//! Checks for the promises S1 to S22. Each is a function whose name states the promise. They compare replicated states,
 //! the true state of hosts, and history. [`Auditor`] keeps the history and calls each check whenever its promise could
 //! have been broken.
 
@@ -17,6 +17,7 @@ mod settings;
 mod settled;
 mod slots;
 mod slow_steps;
+mod specs;
 mod starts;
 mod tasks;
 #[cfg(test)]
@@ -71,6 +72,7 @@ use settled::{
     every_survivor_runs_and_has_caught_up, no_survivor_has_a_pending_order,
     terminal_means_settled_on_the_hosts,
 };
+use specs::SpecsBefore;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -92,6 +94,7 @@ pub struct Auditor {
     mixes: MixedHosts,
     cluster_rules: ClusterRules,
     settings: KnownSettings,
+    specs: SpecsBefore,
     purposes: BTreeMap<(NodeId, AppName, OperationId), OperationPurpose>,
     /// The newest state that any node has applied.
     newest: Option<Arc<ClusterState>>,
@@ -119,6 +122,7 @@ impl Auditor {
             mixes: MixedHosts::default(),
             cluster_rules: ClusterRules::default(),
             settings: KnownSettings::default(),
+            specs: SpecsBefore::default(),
             purposes: BTreeMap::new(),
             newest: None,
             digest_every: digest_every.max(1),
@@ -187,6 +191,7 @@ impl Auditor {
             self.found.extend(failing_nodes_go_first(&before, state));
             self.found.extend(incidents::a_failing_node_quarantines_no_release(&before, state));
             self.found.extend(incidents::a_node_that_the_plan_skips_gets_no_order(&before, state));
+            self.found.extend(self.specs.a_spec_commits_with_its_rollout(&before, state));
             self.found.extend(a_restart_keeps_the_settings(&before, state, &self.settings));
             self.found.extend(terminal_means_settled_on_the_hosts(&before, state, hosts, &self.settings));
         }

@@ -52,7 +52,7 @@ pub(super) fn no_rollout_deploys_a_quarantined_release(
     })
 }
 
-/// A restart keeps the current settings. Settings applied since then were never planned, and would reach only the
+/// A restart keeps the current settings, apart from secrets. Settings applied since then were never planned, and would reach only the
 /// restarted nodes.
 pub(super) fn a_restart_keeps_the_settings(
     before: &ClusterState,
@@ -64,7 +64,8 @@ pub(super) fn a_restart_keeps_the_settings(
         let is_ordered = |step: &PlanStep| step.because == FactOrText::Fact(Because::Ordered);
         let is_restart = !plan.steps.is_empty() && plan.steps.iter().all(is_ordered);
         let current = before.apps.get(&plan.app)?.current.as_ref().filter(|_| is_restart)?;
-        let is_same = settings.start_alike(&plan.app, current.settings, plan.to.settings);
+        let is_same = settings.start_alike(&plan.app, current.settings, plan.to.settings)
+            || after.apps.get(&plan.app)?.is_same_but_for_secrets(current, &plan.to);
         (!is_same).then(|| {
             let detail = format!("{} restarts {} with {}", rollout.id, current.revision(), plan.to.settings);
             broken("plan", detail)

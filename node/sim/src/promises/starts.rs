@@ -1,6 +1,7 @@
 //! Checks what may start a rollout, and what its start changes: freezes, and the spec that a deploy brings. Each check
 //! compares the states before and after one entry.
 
+use super::specs::{ended_deploy, is_same};
 use super::violation::{Violation, broken};
 use relupd_core::spec::{AppSpec, GateAction, Signal, UpgradePolicy};
 use relupd_core::state::command::{Applied, Command};
@@ -13,11 +14,6 @@ use relupd_core::state::{ClusterState, Outcome};
 pub(super) fn started<'a>(outcome: &Outcome, after: &'a ClusterState) -> Option<&'a Rollout> {
     let Ok(Applied::Rollout(id)) = outcome else { return None };
     after.rollout(*id).ok()
-}
-
-/// Secrets have commands of their own.
-fn is_same(one: &AppSpec, other: &AppSpec) -> bool {
-    one == other || *one == AppSpec { secrets: one.secrets.clone(), ..other.clone() }
 }
 
 /// Whether five keys whose defaults changed with 0.4.0 are now set to their earlier values, and nothing else differs.
@@ -34,8 +30,7 @@ fn keeps_old_defaults(before: &AppSpec, after: &AppSpec) -> bool {
         && after.upgrade.chosen_for_old_code().is_some()
 }
 
-/// A deploy that is only planned, or whose start is rejected, changes nothing. One that rolls back leaves its spec
-/// applied.
+/// A deploy that is only planned, or whose start is rejected, changes nothing. S22 covers the end of a deploy.
 pub(super) fn a_spec_changes_only_when_it_is_applied_or_its_deploy_starts(
     command: &Command,
     outcome: &Outcome,
@@ -51,7 +46,8 @@ pub(super) fn a_spec_changes_only_when_it_is_applied_or_its_deploy_starts(
     let matches = |before: &AppSpec, after: &AppSpec| {
         is_same(before, after) || (is_raised && keeps_old_defaults(before, after))
     };
-    after.apps.iter().find_map(|(name, app)| {
+    let mut others = after.apps.iter().filter(|(name, _)| ended_deploy(before, after, name).is_none());
+    others.find_map(|(name, app)| {
         let expected =
             brought.filter(|spec| spec.name == *name).or_else(|| Some(&before.apps.get(name)?.spec));
         (!expected.is_some_and(|expected| matches(expected, &app.spec)))

@@ -68,11 +68,15 @@ impl Planned<'_> {
     }
 
     fn changed_spec(&mut self) -> Deploy {
-        let edit = match self.random.below(6) {
+        let edit = match self.random.below(9) {
             0 | 1 => SpecEdit::Variable(self.random.below(VALUES)),
             2 => SpecEdit::CrashGate(GateAction::Warn),
             3 => SpecEdit::CrashGate(GateAction::Ignore),
-            _ => SpecEdit::LongerRevertDeadline,
+            4 | 5 => SpecEdit::LongerRevertDeadline,
+            _ => SpecEdit::Site {
+                domain: self.random.below(2),
+                allow: self.random.chance(600).then(|| self.random.below(2)),
+            },
         };
         if self.random.chance(150) {
             // Another operator applies a spec while the plan waits.

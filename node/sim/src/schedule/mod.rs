@@ -147,6 +147,7 @@ fn change_settings(seed: u64, shape: &Shape, entries: &mut Vec<ScheduleEntry>) {
         let other = match random.below(12) {
             0 | 1 => Some(Goal::Settings),
             2 => Some(Goal::PREVIOUS),
+            3 if random.chance(500) => Some(Goal::RestartWithSecrets),
             3 => Some(Goal::Restart { only: None }),
             4 => Some(Goal::Restart { only: Some(genesis::node_id(draw_host(random, shape))) }),
             _ => None,

@@ -8,6 +8,7 @@ use crate::preflight::{PreflightAnswer, ask_plan, emulator_restarts};
 use relupd_core::ids::{Digest, NodeId};
 use relupd_core::rollout::arrange::{Skips, last_healthy};
 use relupd_core::rollout::plan::{self, Draft, Goal};
+use relupd_core::rollout::secrets::Undo;
 use relupd_core::spec::{AppSpec, MethodPolicy};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
@@ -265,15 +266,19 @@ fn goal(state: &ClusterState, request: &v1::CreatePlanRequest) -> Result<Goal, S
             Goal::Restart { only: Some(node_of(state, app, &request.node)?) }
         }
         v1::PlanGoal::Earlier if request.version.is_empty() && request.settings.is_empty() => {
-            Goal::Earlier { to: None, keeps_settings: request.keep_settings }
+            Goal::Earlier { to: None, undo: undo(request) }
         }
         v1::PlanGoal::Earlier => {
             let app = resolve::app(state, &request.app)?;
             let to = resolve::earlier_revision(state, app, &request.version, &request.settings)?;
-            Goal::Earlier { to: Some(to), keeps_settings: request.keep_settings }
+            Goal::Earlier { to: Some(to), undo: undo(request) }
         }
         v1::PlanGoal::Adopt => Goal::Adopt,
     })
+}
+
+const fn undo(request: &v1::CreatePlanRequest) -> Undo {
+    if request.keep_settings { Undo::Release } else { Undo::Revision }
 }
 
 /// Finds a node by id or name, and checks that it has the app installed.

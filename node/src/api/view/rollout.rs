@@ -11,6 +11,7 @@ use relupd_core::message::escaped;
 use relupd_core::spec::{AppSpec, root_on};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::incident::ForcedStop;
+use relupd_core::state::app::spec_trial::SpecRestored;
 use relupd_core::state::event::EventDetail;
 use relupd_core::state::rollout::task::{TaskEnd, TaskRun};
 use relupd_core::state::rollout::{
@@ -49,6 +50,15 @@ pub(crate) fn rollout(state: &ClusterState, rollout: &Rollout) -> v1::Rollout {
         remedies: remedies(state, rollout),
         leaving: node_names(state, &rollout.plan.leaving),
         tasks: rollout.tasks.iter().map(|run| task_run(state, &rollout.spec, run)).collect(),
+        spec_restored: spec_restored(rollout.spec_restored).into(),
+    }
+}
+
+const fn spec_restored(restored: Option<SpecRestored>) -> v1::SpecRestored {
+    match restored {
+        None => v1::SpecRestored::Unspecified,
+        Some(SpecRestored::Whole) => v1::SpecRestored::Whole,
+        Some(SpecRestored::ExceptProtection) => v1::SpecRestored::ExceptProtection,
     }
 }
 

@@ -72,7 +72,7 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
     // The VM boot that was verified before the decision needs no second health check; any other boot does.
     let is_checked =
         verified(input, order).is_some_and(|(trial, verified)| verified == boot && trial.attempt == 1);
-    let healthy = is_checked || input.health.proves(boot, input.memory.health_from).is_some();
+    let healthy = is_checked || order.passes_since(input, boot).is_some();
     Some(if healthy { order.report(Report::Committed) } else { wait(WaitingFor::Health) })
 }
 
@@ -88,7 +88,7 @@ fn verdict(input: &Input<'_>, order: &Ordered<'_>, seen: &Observation, permanent
         Some((version, boot)) if version == order.to() => {
             let proved = permanent || verified(input, order).is_some_and(|(_, verified)| verified == boot);
             match input.health.of(boot, input.memory.health_from) {
-                Verdict::Unhealthy { check, reason } if proved => {
+                Verdict::Unhealthy { check, reason } if proved && !order.accepts_unhealthy() => {
                     Some(Failure::Health { check: check.clone(), reason: reason.clone() })
                 }
                 Verdict::Unhealthy { .. } | Verdict::Unknown | Verdict::Healthy { .. } => None,

@@ -234,7 +234,9 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
         Vital::Gone(cause) => return vm_died(order, cause),
     }
     let health_from = input.memory.health_from;
-    if let Verdict::Unhealthy { check, reason } = input.health.of(boot, health_from) {
+    if let Verdict::Unhealthy { check, reason } = input.health.of(boot, health_from)
+        && !order.accepts_unhealthy()
+    {
         let failure = Failure::Health { check: check.clone(), reason: reason.clone() };
         return gates::with_evidence(input, order, order.fail(failure));
     }
@@ -247,7 +249,7 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
     if let Some(failure) = gates::failure(input, order) {
         return gates::with_evidence(input, order, order.fail(failure));
     }
-    let since = input.health.proves(boot, health_from).map(|since| since.max(health_from));
+    let since = order.passes_since(input, boot);
     if trial.method == Method::Overlap
         && let Some(action) = overlap::forward(input, order, since.is_some())
     {

@@ -3,7 +3,7 @@
 use super::input::{Input, Ordered, announcement_with};
 use crate::agent::action::Action;
 use crate::agent::ledger::TrialProgress;
-use crate::driver::{Liveness, Method};
+use crate::driver::{Liveness, Method, Revision};
 use crate::gates::{Activity, FIRST_JUDGEMENT_WITHIN, Judgement, Rejoin, Subject};
 use crate::spec::{DriverKind, GateAction};
 use crate::state::app::Order;
@@ -11,6 +11,10 @@ use crate::state::rollout::Failure;
 use crate::state::rollout::purpose::Purpose;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The least bake of the first node that rolls back across migrations. Health checks rarely use the changed tables, so
+/// it takes real requests to show that the old code fails on them.
+const BAKE_ACROSS_MIGRATIONS: Duration = Duration::from_secs(10);
 
 /// What the app's samples mean now.
 #[must_use]
@@ -35,6 +39,9 @@ pub fn activity(input: &Input<'_>) -> Activity {
             let is_hot = trial.is_some_and(|trial| trial.method == Method::Hot);
             let bake = planned_bake(input, &order);
             let mut subject = Subject { is_hot, bake, ..Subject::new(id, releases, order.spec) };
+            if goes_back(input, &order) {
+                subject = subject.going_back(order.allows_downtime());
+            }
             if input.app.maintenance.is_some() {
                 // No client reaches the app, which must not fail its release.
                 subject.gates.min_requests = 0;
@@ -45,16 +52,21 @@ pub fn activity(input: &Input<'_>) -> Activity {
     }
 }
 
-/// Whether the gates judge this trial. Only something new is judged, and only until the decision to commit. A rollback or a
-/// catch-up restores what has run before, and undoing it would not help.
+/// Whether the gates judge this trial, which they do until the decision to commit. A catch-up or a plain restart brings
+/// nothing new, and a node that was failing has nothing to lose by going back.
 fn is_judged(input: &Input<'_>, order: &Ordered<'_>) -> bool {
     let (Some(rollout), Some(from)) = (order.rollout, &order.assignment.from) else { return false };
-    let (app, to) = (input.app, &order.assignment.to);
-    rollout.plan.purpose == Purpose::Roll
+    rollout.plan.purpose != Purpose::CatchUp
         && order.is_live()
         && !order.is_decided()
-        && !app.is_same(from, to)
-        && !app.was_committed_before(&to.version, &from.version)
+        && !input.app.is_same(from, &order.assignment.to)
+        && !(order.failing.is_some() && goes_back(input, order))
+}
+
+/// Whether the node returns to an earlier revision or release, by a rollback or by a deploy.
+fn goes_back(input: &Input<'_>, order: &Ordered<'_>) -> bool {
+    let is_earlier = |from: &Revision| input.app.was_committed_before(&order.to().version, &from.version);
+    order.is_rollback() || order.from().is_some_and(is_earlier)
 }
 
 fn judgement<'a>(input: &Input<'a>, order: &Ordered<'_>) -> Option<&'a Judgement> {
@@ -91,7 +103,11 @@ pub(super) fn with_evidence(input: &Input<'_>, order: &Ordered<'_>, verdict: Act
 }
 
 fn planned_bake(input: &Input<'_>, order: &Ordered<'_>) -> Duration {
-    order.rollout.map_or(order.spec.upgrade.bake, |rollout| rollout.bake_of(input.node))
+    let Some(rollout) = order.rollout else { return order.spec.upgrade.bake };
+    let is_first = rollout.touched_newest_first().last() == Some(&input.node);
+    let tries_schema = order.is_rollback() && rollout.plan.exemptions.migrates && is_first;
+    let planned = rollout.bake_of(input.node);
+    if tries_schema && is_judged(input, order) { planned.max(BAKE_ACROSS_MIGRATIONS) } else { planned }
 }
 
 /// The length of the bake, or `None` while a gate lacks its result.
@@ -108,7 +124,8 @@ pub(super) fn bake(input: &Input<'_>, order: &Ordered<'_>) -> Option<Duration> {
             Some(planned + policy.longest_bake().min(policy.progress_deadline / 2))
         }
         None if policy.gates.as_ref().is_some_and(|gates| gates.need_a_result())
-            && is_judged(input, order) =>
+            && is_judged(input, order)
+            && !goes_back(input, order) =>
         {
             None
         }

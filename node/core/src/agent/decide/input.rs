@@ -16,6 +16,7 @@ use crate::state::app::{App, Assignment, Instance};
 use crate::state::command::{Report, RolloutNotes};
 use crate::state::release::RevisionId;
 use crate::state::rollout::finding::{Finding, Observed};
+use crate::state::rollout::purpose::Purpose;
 use crate::state::rollout::{Failure, Notes, Phase, Rollout, Step, Turn};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -152,6 +153,30 @@ impl<'a> Ordered<'a> {
     /// Whether the rollout also upgrades a node whose app is failing.
     pub(crate) fn accepts_failing(&self) -> bool {
         self.rollout.is_some_and(|rollout| rollout.failing_first)
+    }
+
+    pub(super) fn is_rollback(&self) -> bool {
+        self.rollout.is_some_and(|rollout| rollout.plan.purpose == Purpose::Rollback)
+    }
+
+    pub(super) fn allows_downtime(&self) -> bool {
+        self.rollout.is_some_and(|rollout| rollout.plan.exemptions.allows_downtime)
+    }
+
+    /// Whether failed health checks do not fail the node, because an operator prefers downtime to the newer release.
+    pub(super) fn accepts_unhealthy(&self) -> bool {
+        self.is_rollback() && self.allows_downtime()
+    }
+
+    /// The time since which this boot has passed its health checks, or has failed them in a rollout that accepts that.
+    pub(super) fn passes_since(&self, input: &Input<'_>, boot: &BootNonce) -> Option<Monotonic> {
+        let from = input.memory.health_from;
+        match input.health.of(boot, from) {
+            Verdict::Unhealthy { .. } if self.accepts_unhealthy() => Some(from),
+            Verdict::Unhealthy { .. } | Verdict::Healthy { .. } | Verdict::Unknown => {
+                input.health.proves(boot, from).map(|since| since.max(from))
+            }
+        }
     }
 
     /// Whether the node may replace a VM that does not respond. It may have hung just before the order arrived.

@@ -8,6 +8,7 @@ pub mod incident;
 pub mod late_crash;
 pub mod shortfall;
 pub mod site;
+pub mod spec_trial;
 
 use super::actor::Actor;
 use super::node::NodeRecord;
@@ -22,6 +23,7 @@ use crate::state::app::failing::Failing;
 use crate::state::app::https::Https;
 use crate::state::app::late_crash::CrashReport;
 use crate::state::app::site::SiteFailure;
+use crate::state::app::spec_trial::SpecTrial;
 use crate::state::rollout::task::TaskOrder;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -79,6 +81,9 @@ pub struct App {
     /// Stays until an instance is healthy, so that only one is tried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stuck_replacement: Option<StuckReplacement>,
+    /// Set while `spec` belongs to a deploy that is still running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spec_trial: Option<Arc<SpecTrial>>,
 }
 
 /// The instance that is replaced because all are stuck.
@@ -147,20 +152,40 @@ impl App {
         self.maintenance.is_some() || !self.running || self.current.is_none() || self.removal.is_some()
     }
 
-    /// The applied `[proxy]`, or else the one that the app still runs with.
+    /// What the proxies serve: the applied `[proxy]`, or else the one that the app still runs with. During a deploy, it
+    /// combines both specs.
     #[must_use]
     pub fn proxy(&self) -> Option<&Proxy> {
         let running = || self.settings.get(&self.current.as_ref()?.settings)?.proxy.as_deref();
-        self.spec.proxy.as_deref().or_else(running)
+        self.proxy_on_trial().or(self.spec.proxy.as_deref()).or_else(running)
+    }
+
+    fn proxy_on_trial(&self) -> Option<&Proxy> {
+        Some(&self.spec_trial.as_ref()?.site.as_ref()?.meanwhile)
+    }
+
+    /// The spec that an instance with these settings runs and is served with.
+    #[must_use]
+    pub fn spec_with(&self, settings: SettingsId) -> AppSpec {
+        let mut spec = self.applied_with(settings);
+        if let (Some(proxy), Some(meanwhile)) = (&mut spec.proxy, self.proxy_on_trial()) {
+            (**proxy).clone_from(meanwhile);
+        }
+        spec
     }
 
     /// The most recently applied spec, with these settings.
-    #[must_use]
-    pub fn spec_with(&self, settings: SettingsId) -> AppSpec {
+    pub(in crate::state) fn applied_with(&self, settings: SettingsId) -> AppSpec {
         match self.settings.get(&settings) {
             Some(earlier) => self.spec.with_settings_of(earlier),
             None => self.spec.clone(),
         }
+    }
+
+    /// The spec that returns if the running deploy fails.
+    #[must_use]
+    pub fn previous_spec(&self) -> Option<&AppSpec> {
+        self.spec_trial.as_ref().map(|trial| &trial.previous)
     }
 
     /// The spec that a VM with these settings was started with. `None` for settings that an earlier app left on the
@@ -193,12 +218,28 @@ impl App {
     /// Whether the revisions differ at most in their settings ids, as after a restart.
     #[must_use]
     pub fn is_same(&self, one: &RevisionId, other: &RevisionId) -> bool {
-        let since =
-            |revision: &RevisionId| self.variables.get(&revision.settings).map(|variables| variables.since);
-        let specs = self.settings.get(&one.settings).zip(self.settings.get(&other.settings));
-        let is_alike = specs.is_some_and(|(one, other)| one.has_settings_of(other));
-        one.is_of(&other.release())
-            && (one.settings == other.settings || (is_alike && since(one) == since(other)))
+        one.is_of(&other.release()) && self.are_alike(one.settings, other.settings, AppSpec::has_settings_of)
+    }
+
+    /// Whether the revisions differ at most in the values of secrets.
+    #[must_use]
+    pub fn is_same_but_for_secrets(&self, one: &RevisionId, other: &RevisionId) -> bool {
+        let is_alike = |one: &AppSpec, other: &AppSpec| {
+            AppSpec { secrets: other.secrets.clone(), ..one.clone() }.has_settings_of(other)
+        };
+        one.is_of(&other.release()) && self.are_alike(one.settings, other.settings, is_alike)
+    }
+
+    /// Whether both settings have the same host variables, and specs that are alike.
+    fn are_alike(
+        &self,
+        one: SettingsId,
+        other: SettingsId,
+        is_alike: fn(&AppSpec, &AppSpec) -> bool,
+    ) -> bool {
+        let since = |settings| self.variables.get(&settings).map(|variables| variables.since);
+        let specs = self.settings.get(&one).zip(self.settings.get(&other));
+        one == other || (specs.is_some_and(|(one, other)| is_alike(one, other)) && since(one) == since(other))
     }
 
     fn specs_start_alike(&self, one: &RevisionId, other: &RevisionId) -> bool {
@@ -235,7 +276,8 @@ impl App {
             before.labels.get(label) != after.labels.get(label)
                 && specs.iter().any(|spec| spec.uses_label(label))
         };
-        let moves = before.carries(&self.spec.placement) != after.carries(&self.spec.placement);
+        let moves_for = |spec: &AppSpec| before.carries(&spec.placement) != after.carries(&spec.placement);
+        let moves = moves_for(&self.spec) || self.previous_spec().is_some_and(moves_for);
         self.removal.is_none()
             && (moves || before.labels.keys().chain(after.labels.keys()).any(changes_value))
     }

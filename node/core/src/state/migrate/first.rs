@@ -24,6 +24,7 @@ pub(in crate::state) fn event(about: &About<'_>, what: &EventDetail) -> String {
         EventDetail::SpecChanged => format!("spec of app {app} changed"),
         // These never occur in format 1.
         EventDetail::RemovalOrdered
+        | EventDetail::SpecRestored(_)
         | EventDetail::AppGone
         | EventDetail::DrainOrdered { .. }
         | EventDetail::DrainEnded

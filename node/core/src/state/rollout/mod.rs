@@ -21,6 +21,7 @@ use crate::ids::{AppName, BootNonce, Generation, NodeId, RolloutId};
 use crate::spec::AppSpec;
 use crate::state::app::failing::Failing;
 use crate::state::app::shortfall::Shortfall;
+use crate::state::app::spec_trial::SpecRestored;
 use crate::state::rollout::finding::{Finding, Observed};
 use crate::state::rollout::harm::{Harm, Symptom};
 use crate::state::rollout::task::TaskRun;
@@ -61,6 +62,9 @@ pub struct Rollout {
     /// It watches the nodes that it has not changed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub watches_peers: bool,
+    /// Set if it brought a spec, and has ended without committing it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spec_restored: Option<SpecRestored>,
 }
 
 /// The time elapsed towards each deadline as last saved, excluding pauses.

@@ -41,9 +41,10 @@ pub struct Plan {
 /// The rules that a rollout does not enforce.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exemptions {
-    /// Its tasks bring new migrations, so trouble on the nodes that it has not changed does not halt it.
+    /// Its tasks bring new migrations, so trouble on the nodes that it has not changed does not halt it. For a rollback:
+    /// migrations stay applied, so its canary bakes long enough to see requests.
     pub migrates: bool,
-    /// An operator accepts fewer healthy instances than `min_healthy`.
+    /// An operator accepts fewer healthy instances than `min_healthy`, and a rollback that takes the site down.
     pub allows_downtime: bool,
 }
 
@@ -54,7 +55,7 @@ impl Exemptions {
     }
 }
 
-/// A spec that is applied only if the plan that was made for it starts.
+/// A spec that is on trial while the rollout of its plan runs, and commits with it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
     pub spec: AppSpec,

@@ -29,15 +29,16 @@ impl App {
     }
 
     /// Whether this node can unseal every secret that these settings need, the keys of its certificates, and the site's
-    /// password.
+    /// password, before and after a running deploy.
     #[must_use]
     pub fn opens_on(&self, node: NodeId, settings: SettingsId) -> bool {
         let issued = self.https.issued.values().map(|issued| &issued.certificate);
         let served =
             issued.chain(self.https.own.as_deref()).filter_map(|one| self.secrets.get(KEYS)?.get(&one.key));
-        let password = self.password_secret().and_then(|name| self.newest_secret(name));
+        let passwords = self.password_secret().into_iter().chain(self.spec.password_secret());
+        let passwords = passwords.filter_map(|name| self.newest_secret(name));
         // A key that no node has must not keep the app from being deployed.
-        let of_proxy = served.chain(password).filter(|secret| !secret.keys.is_empty());
+        let of_proxy = served.chain(passwords).filter(|secret| !secret.keys.is_empty());
         self.secrets_of(settings).chain(of_proxy).all(|secret| secret.keys.contains_key(&node))
             && self.is_certified_on(node, settings)
     }

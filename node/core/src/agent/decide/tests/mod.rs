@@ -135,6 +135,7 @@ impl Case {
             ended_at: None,
             failing_first: false,
             watches_peers: false,
+            spec_restored: None,
             tasks: vec![],
         };
         let observation = seen(Some(("0.1.0", "a")), Some("0.1.0"));
@@ -161,6 +162,7 @@ impl Case {
                 late_crashes: Vec::new(),
                 site_failure: None,
                 stuck_replacement: None,
+                spec_trial: None,
                 maintenance: None,
                 https: Default::default(),
                 cluster: None,

@@ -9,4 +9,5 @@ mod replacements;
 mod secrets;
 mod settings;
 mod sites;
+mod spec_trials;
 pub(super) mod specs;

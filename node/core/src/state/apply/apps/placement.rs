@@ -87,13 +87,17 @@ impl ClusterState {
     pub(in crate::state) fn withdraw(&mut self, id: RolloutId) {
         let rollout = self.rollouts.get(&id).filter(|rollout| !rollout.plan.leaving.is_empty()).cloned();
         let Some(rollout) = rollout else { return };
-        let Some(app) = self.apps.get_mut(&rollout.plan.app) else { return };
-        for node in &rollout.plan.leaving {
+        self.withdraw_from(&rollout.plan.app, &rollout.plan.leaving);
+        self.place_apps();
+    }
+
+    pub(super) fn withdraw_from(&mut self, app: &AppName, nodes: &[NodeId]) {
+        let Some(app) = self.apps.get_mut(app) else { return };
+        for node in nodes {
             if let Some(instance) = app.instances.get_mut(node).map(Arc::make_mut) {
                 instance.leaves = true;
             }
         }
-        self.place_apps();
     }
 
     pub(in crate::state) fn remove_app(

@@ -2,7 +2,7 @@
 
 use super::settings::settings_of;
 use crate::ids::{AppName, NodeId, SettingsId};
-use crate::spec::AppSpec;
+use crate::spec::{AppSpec, Proxy};
 use crate::state::app::{App, Maintenance};
 use crate::state::apply::about::About;
 use crate::state::apply::{Context, DONE};
@@ -56,25 +56,26 @@ impl ClusterState {
         }
     }
 
-    /// The applied spec, and those that a node runs with or may get without a new plan.
+    /// The applied spec, the one that a failed deploy restores, and those that a node runs with or may get without a new
+    /// plan.
     fn specs_in_use(&self, app: &App) -> Vec<AppSpec> {
         let rollout = app.rollout.and_then(|id| self.rollouts.get(&id));
         let rolling = rollout.into_iter().flat_map(|one| one.previous.iter().chain([&one.plan.to]));
         let of_app = rolling.chain(&app.current).map(|revision| revision.settings);
         let used: BTreeSet<SettingsId> =
             app.instances.values().flat_map(|instance| settings_of(instance)).chain(of_app).collect();
-        [app.spec.clone()].into_iter().chain(used.into_iter().map(|id| app.spec_with(id))).collect()
+        let applied = [&app.spec].into_iter().chain(app.previous_spec()).cloned();
+        applied.chain(used.into_iter().map(|id| app.spec_with(id))).collect()
     }
 }
 
 impl App {
-    /// Copies the applied `[proxy]` policy to the stored settings. Their copy applies once the section is removed from
-    /// the spec, and must not bring back domains that the app gave up earlier.
-    pub(in crate::state) fn keep_proxy_policy(&mut self) {
-        let Some(applied) = &self.spec.proxy else { return };
+    /// Copies a `[proxy]` policy to the stored settings. Their copy applies once the section is removed from the spec,
+    /// and must not bring back domains that the app gave up earlier.
+    pub(in crate::state) fn keep_proxy_policy(&mut self, applied: &Proxy) {
         for settings in self.settings.values_mut() {
-            if settings.proxy.as_ref().is_some_and(|stored| stored != applied) {
-                Arc::make_mut(settings).proxy = Some(applied.clone());
+            if settings.proxy.as_deref().is_some_and(|stored| stored != applied) {
+                Arc::make_mut(settings).proxy = Some(Box::new(applied.clone()));
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Applies changes to apps' secrets.
 
 use crate::ids::{AppName, NodeId};
+use crate::spec::AppSpec;
 use crate::state::apply::about::About;
 use crate::state::apply::{Context, DONE};
 use crate::state::event::EventDetail;
@@ -62,7 +63,11 @@ impl ClusterState {
         if !app.spec.secrets.contains_key(secret) {
             return Err(Rejection::NoSuchSecret { app: name.clone(), name: secret.to_owned() });
         }
-        if app.spec.used_secrets().contains_key(secret) || app.password_secret() == Some(secret) {
+        let needs_it = |spec: &AppSpec| spec.required_secrets().contains(secret);
+        if needs_it(&app.spec)
+            || app.previous_spec().is_some_and(needs_it)
+            || app.password_secret() == Some(secret)
+        {
             return Err(Rejection::SecretInUse { app: name.clone(), name: secret.to_owned() });
         }
         if let Some(app) = self.apps.get_mut(name) {

@@ -2,7 +2,8 @@
 
 use crate::driver::Observation;
 use crate::format::{FactOrText, Format};
-use crate::ids::{RolloutId, SettingsId};
+use crate::ids::{AppName, RolloutId, SettingsId};
+use crate::spec::AppSpec;
 use crate::state::ClusterState;
 use crate::state::app::{App, HistoryEntry, HostVariables, Instance};
 use crate::state::apply::Context;
@@ -11,7 +12,7 @@ use crate::state::release::RevisionId;
 use crate::state::rollout::purpose::Purpose;
 use crate::state::rollout::{Because, Plan};
 use jiff::{SignedDuration, Timestamp};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The number of revisions to keep as rollback targets.
@@ -21,6 +22,26 @@ impl ClusterState {
     /// The revision with the settings id of the next plan.
     pub(in crate::state) fn with_next_settings(&self, revision: &RevisionId) -> RevisionId {
         RevisionId { settings: SettingsId(self.next.plan), ..revision.clone() }
+    }
+
+    /// Stores a copy of the revision's settings with other versions of secrets, under the next plan's number. The plan's
+    /// checks need it before the rollout starts. If none does, the end of the app's next rollout drops it.
+    pub(in crate::state) fn store_with_secrets(
+        &mut self,
+        app: &AppName,
+        base: &RevisionId,
+        secrets: &BTreeMap<String, u64>,
+    ) -> RevisionId {
+        let revision = self.with_next_settings(base);
+        if let Some(app) = self.apps.get_mut(app) {
+            let mut spec = AppSpec::clone(app.settings.get(&base.settings).map_or(&app.spec, Arc::as_ref));
+            spec.secrets.extend(secrets.clone());
+            app.settings.insert(revision.settings, Arc::new(spec));
+            if let Some(variables) = app.variables.get(&base.settings).cloned() {
+                app.variables.insert(revision.settings, variables);
+            }
+        }
+        revision
     }
 
     /// Skips the settings numbers that a node reports. Its release root may come from another cluster, and the node would
@@ -65,7 +86,7 @@ impl ClusterState {
                 Arc::make_mut(&mut app.committed).push(revision.version.clone());
             }
             if returns && self.format.has(Change::RollbackTargets) {
-                app.forget_undone(&revision);
+                app.forget_undone(&revision, self.format);
             }
             app.remember(HistoryEntry { revision, rollout: Some(id), by, at: context.at }, returns);
         }
@@ -101,12 +122,16 @@ impl App {
     }
 
     /// Drops the releases that a rollback undid from the history, or the next rollback would return to one of them. This
-    /// covers a rollback that keeps the settings, and so leads to a revision that is not in the history.
-    fn forget_undone(&mut self, to: &RevisionId) {
+    /// covers a rollback that keeps the settings or the secrets, and so leads to a revision that is not in the history.
+    fn forget_undone(&mut self, to: &RevisionId, format: Format) {
         if self.history.iter().any(|past| past.revision == *to) {
             return;
         }
-        if let Some(last) = self.history.iter().rposition(|past| past.revision.is_of(&to.release())) {
+        let is_base = |past: &HistoryEntry| {
+            format >= Format::OF_0_7 && self.is_same_but_for_secrets(&past.revision, to)
+        };
+        let of_release = || self.history.iter().rposition(|past| past.revision.is_of(&to.release()));
+        if let Some(last) = self.history.iter().rposition(is_base).or_else(of_release) {
             self.history.truncate(last + 1);
         }
     }

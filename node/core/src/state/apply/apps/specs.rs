@@ -78,7 +78,9 @@ impl ClusterState {
                     }
                 }
                 app.spec = spec.clone();
-                app.keep_proxy_policy();
+                if let Some(proxy) = &spec.proxy {
+                    app.keep_proxy_policy(proxy);
+                }
                 app.cluster = cluster;
                 app.basis += 1;
                 EventDetail::SpecChanged
@@ -271,6 +273,7 @@ fn new_app(spec: &AppSpec) -> App {
         late_crashes: Vec::new(),
         site_failure: None,
         stuck_replacement: None,
+        spec_trial: None,
         maintenance: None,
         https: Arc::default(),
         cluster: None,
@@ -285,13 +288,17 @@ fn locked_field(app: &App, spec: &AppSpec) -> Result<Option<&'static str>, Rejec
         return Err(Rejection::RolloutRunning { app: spec.name.clone(), rollout });
     }
     let settled = app.instances.values().any(|instance| instance.settled.is_some());
+    Ok(changed_location(&app.spec, spec).filter(|_| settled))
+}
+
+/// The first changed key among those that say where and how the app is installed.
+pub(super) fn changed_location(old: &AppSpec, new: &AppSpec) -> Option<&'static str> {
     // A unit starts the app from the root that `app setup` was given, so a spec that names one names that one.
-    let names_the_same =
-        (app.spec.follows_setup() || spec.follows_setup()) && app.spec.service == spec.service;
+    let names_the_same = (old.follows_setup() || new.follows_setup()) && old.service == new.service;
     let changed = [
-        ("root", app.spec.root != spec.root && !names_the_same),
-        ("release", app.spec.release != spec.release),
-        ("driver", app.spec.driver != spec.driver),
+        ("root", old.root != new.root && !names_the_same),
+        ("release", old.release != new.release),
+        ("driver", old.driver != new.driver),
     ];
-    Ok(changed.into_iter().find(|(_, changed)| settled && *changed).map(|(field, _)| field))
+    changed.into_iter().find(|(_, changed)| *changed).map(|(field, _)| field)
 }

@@ -56,7 +56,9 @@ impl ClusterState {
     fn refuse_labels(&self, app: &App, before: &NodeRecord, after: &NodeRecord) -> Result<(), Rejection> {
         let (node, name, placement) = (before.id, || app.name().clone(), &app.spec.placement);
         let running = app.rollout.and_then(|id| self.rollouts.get(&id));
-        if let Some(rollout) = running.filter(|rollout| rollout.nodes.contains_key(&node)) {
+        // If the deploy fails, the app needs the nodes that its previous spec selects.
+        let is_fallback = app.previous_spec().is_some_and(|spec| before.carries(&spec.placement));
+        if let Some(rollout) = running.filter(|rollout| rollout.nodes.contains_key(&node) || is_fallback) {
             return Err(Rejection::RolloutRunning { app: name(), rollout: rollout.id });
         }
         let takes_over =

@@ -209,7 +209,9 @@ impl ClusterState {
     fn beyond_keep(&self, app: &App) -> Vec<&ReleaseRecord> {
         let current =
             app.current.as_ref().and_then(|revision| self.release(&revision.name, &revision.version).ok());
-        let (Some(keep), Some(current)) = (app.spec.keep, current) else { return Vec::new() };
+        // A removal cannot be undone, so a new limit waits for its deploy to commit.
+        let keep = app.previous_spec().unwrap_or(&app.spec).keep;
+        let (Some(keep), Some(current)) = (keep, current) else { return Vec::new() };
         let rank =
             |record: &ReleaseRecord| app.committed.iter().position(|version| *version == record.id.version);
         let is_ahead = |record: &ReleaseRecord| {

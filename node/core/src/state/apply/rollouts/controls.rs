@@ -13,6 +13,7 @@ use crate::state::rollout::{
     Step,
 };
 use crate::state::{ClusterState, Outcome};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The number of plans to keep. Every change to an app makes its plans stale, so old ones are useless.
@@ -22,7 +23,7 @@ const PLANS: usize = 64;
 const ENDED: usize = 64;
 
 impl ClusterState {
-    pub(in crate::state) fn save_plan(&mut self, plan: Plan) -> Outcome {
+    pub(in crate::state) fn save_plan(&mut self, mut plan: Plan, secrets: &BTreeMap<String, u64>) -> Outcome {
         self.refuse_stale(&plan)?;
         let (id, to) = (plan.id, &plan.to);
         self.refuse_quarantined_target(&plan)?;
@@ -32,6 +33,9 @@ impl ClusterState {
         }
         if self.release(&to.name, &to.version).is_ok_and(|record| !record.is_for(&plan.app)) {
             return Err(Rejection::ReleaseOfOtherApps { version: to.version.clone(), app: plan.app });
+        }
+        if !secrets.is_empty() {
+            plan.to = self.store_with_secrets(&plan.app, &plan.to, secrets);
         }
         self.next.plan += 1;
         self.plans.insert(id, Arc::new(plan));
@@ -53,7 +57,7 @@ impl ClusterState {
         self.keep_settings(context, &plan);
         let app = self.app(&plan.app)?;
         let rollout = RolloutId(self.next.rollout);
-        let mut spec = app.spec_with(plan.to.settings);
+        let mut spec = app.applied_with(plan.to.settings);
         spec.upgrade.method =
             plan.proposal.as_ref().and_then(|one| one.method).unwrap_or(spec.upgrade.method);
         let begun = Rollout {
@@ -77,6 +81,7 @@ impl ClusterState {
             tasks: Vec::new(),
             failing_first: self.format.has(Change::FailingFirst) && plan.kind().puts_failing_first(app),
             watches_peers: self.format.has(Change::Peers),
+            spec_restored: None,
             plan: Arc::clone(&plan),
         };
         self.next.rollout += 1;

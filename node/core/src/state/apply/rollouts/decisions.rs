@@ -275,6 +275,7 @@ impl ClusterState {
             }
             app.forget_late_crashes();
         }
+        self.end_spec_trial(context, id);
         if let Some(outcome) = outcome {
             self.add_event(context, About::rollout(&name, id), EventDetail::Ended { outcome });
         }

@@ -1,4 +1,4 @@
-//! Checks that a plan still fits the state, and applies the spec that it brings.
+//! Checks that a plan still fits the state, and puts the spec that it brings on trial.
 
 use crate::ids::AppName;
 use crate::state::ClusterState;
@@ -6,6 +6,7 @@ use crate::state::apply::Context;
 use crate::state::apply::about::About;
 use crate::state::rejection::Rejection;
 use crate::state::rollout::{Plan, PlanStep, Proposal};
+use std::sync::Arc;
 
 impl ClusterState {
     /// The state to plan in. The app keeps its `basis`, so that the plan depends on the real state.
@@ -62,7 +63,11 @@ impl ClusterState {
         if !(plan.steps.iter().all(is_available) && has_release && has_secrets) {
             return Err(self.stale(plan));
         }
+        let trial = self.spec_trial_for(&proposal.spec);
         if let Some(event) = self.store_spec(&proposal.spec)? {
+            if let Some(app) = self.apps.get_mut(&plan.app) {
+                app.spec_trial = trial.map(Arc::new);
+            }
             self.add_event(context, About::app(&plan.app), event);
         }
         if let Some(digest) = proposal.lifts.filter(|digest| self.quarantine.contains_key(digest)) {
