@@ -33,6 +33,7 @@ mod manual;
 mod membership;
 mod migrations;
 mod monitoring;
+mod nested_calls;
 mod notifications;
 mod one_off;
 mod overlaps;

@@ -23,7 +23,7 @@ pub const START_VARIABLES: [&str; 15] = [
 ];
 
 /// Variables set by a login, systemd or a start script. They describe where a program runs and contain no secrets.
-const ORDINARY: [&str; 21] = [
+const ORDINARY: [&str; 22] = [
     "CREDENTIALS_DIRECTORY",
     "HOME",
     "INVOCATION_ID",
@@ -43,12 +43,14 @@ const ORDINARY: [&str; 21] = [
     "SYSTEMD_EXEC_PID",
     "TERM",
     "USER",
+    "USE_NODETOOL",
     "VMARGS_PATH",
     "_",
 ];
-const ORDINARY_PREFIXES: [&str; 13] = [
+const ORDINARY_PREFIXES: [&str; 14] = [
     "ERL_CRASH_DUMP",
     "ERL_EPMD_",
+    "ERL_OTP",
     "LC_",
     "MEMORY_PRESSURE_",
     "RELEASE_DISTRIBUTION",

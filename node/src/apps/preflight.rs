@@ -135,9 +135,13 @@ impl Responder for LocalResponder {
             let own = state.app_peers(app).find(|(node, ..)| *node == self.node.cluster.me());
             let node_name = if brings_tls { own.map(|(_, _, identity)| identity.name.clone()) } else { None };
             let next = NextStart { transition: &planned.transition, settings, may_overlap, node_name };
-            found.extend(
-                driver.start_checks(&next).await.map_err(cannot_check)?.into_iter().map(PlannedCheck::from),
-            );
+            for check in driver.start_checks(&next).await.map_err(cannot_check)? {
+                // Several checks run the start script, and each reports the call that it has skipped.
+                let check = PlannedCheck::from(check);
+                if !found.iter().any(|known| known.name == check.name && known.status == check.status) {
+                    found.push(check);
+                }
+            }
         }
         Ok(found.into_iter().map(|found| with_policy(&app.spec, found)).collect())
     }

@@ -124,8 +124,23 @@ fn optional_keys(draft: &mut Draft, facts: &Facts) {
     }
 }
 
+/// Proposes a task in place of a migration that the start script runs. Returns whether it has found one.
+fn migration_at_start(draft: &mut Draft, facts: &Facts) -> bool {
+    let call = r#"(?:bin/\S+|\$0"?) +eval +(?:'([^'\n]+)'|"([^"$\\\n]+)")"#;
+    let Some(place) = facts.locate(&["env.sh.eex"], call) else { return false };
+    let run = format!("run = [\"bin/{}\", \"eval\", {}]", facts.release, string(place.text));
+    draft.section("[[task]]", &["name = \"migrate\"".to_owned(), run]);
+    draft.note(format!(
+        "{place} evaluates code at each start, so deploys restart the app. The spec now runs it as a task; remove the call there"
+    ));
+    true
+}
+
 /// Calls the function that `mix phx.gen.release` writes, or else does the same.
 fn migration(draft: &mut Draft, facts: &Facts) {
+    if migration_at_start(draft, facts) {
+        return;
+    }
     let run = |code: &str| format!("run = [\"bin/{}\", \"eval\", \"{code}\"]", facts.release);
     let inline = |app: &str| {
         run(&format!(
@@ -153,6 +168,17 @@ mod tests {
     use super::*;
     use crate::project::inspect::facts::tests::facts;
     use relupd_core::spec::parse;
+
+    #[test]
+    fn a_migration_in_the_start_script_becomes_a_task() {
+        for line in
+            [r#""$RELEASE_ROOT/bin/shop" eval 'Shop.Schema.update()'"#, r#"$0 eval "Shop.Schema.update()""#]
+        {
+            let drafted = draft(&facts(Tool::Mix, "", &[("rel/env.sh.eex", line)]));
+            let tasks = parse(&drafted.spec).unwrap().programs.tasks;
+            assert_eq!(tasks[0].run, ["bin/shop", "eval", "Shop.Schema.update()"]);
+        }
+    }
 
     const RUNTIME: &str = r#"
         if System.get_env("PHX_SERVER"), do: config(:shop, ShopWeb.Endpoint, server: true)

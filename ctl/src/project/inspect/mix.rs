@@ -73,7 +73,7 @@ pub(super) fn inspect(project: &Path, wanted: Option<&str>) -> anyhow::Result<Fa
     Ok(Facts {
         tool: Tool::Mix,
         release: release.to_owned(),
-        sources: sources(project, of_own.chain(["config", "mix.exs"].map(str::to_owned))),
+        sources: sources(project, of_own.chain(["config", "mix.exs", "rel/env.sh.eex"].map(str::to_owned))),
         doubts: unknown.iter().map(doubt).collect(),
         applications: own.iter().map(|(app, _)| (*app).to_owned()).collect(),
         uses: uses.into_iter().map(str::to_owned).collect(),

@@ -52,6 +52,7 @@ impl CheckName {
     pub const SMOKE_BOOT: Self = Self::of(Boot, "the runtime system starts on this host");
     pub const STARTS: Self = Self::of(Boot, "the start script starts the VM");
     pub const EVALUATES: Self = Self::of(Boot, "the runtime configuration can be evaluated");
+    pub const ONLY_STARTS: Self = Self::of(Boot, "the start script only starts the VM");
     pub const TLS: Self = Self::of(Boot, "TLS distribution works with this OTP");
     pub const HARDENED: Self = Self::of(Hardening, "programs and NIFs are hardened");
     pub const CLOSED: Self = Self::of(Exposure, "distribution is closed to strangers");

@@ -354,6 +354,8 @@ pub(crate) struct StartAttempt {
     /// A file was rendered, if only without such values.
     pub(crate) is_kept: bool,
     pub(crate) starts: StartOutcome,
+    /// The start script tried to evaluate something, which was skipped.
+    pub(crate) has_skipped_call: bool,
     /// The app's variables that the attempt ran without.
     pub(crate) withheld: Vec<String>,
 }
@@ -372,6 +374,7 @@ impl StartAttempt {
             incomplete: Some(reason),
             is_unstorable: false,
             is_kept: false,
+            has_skipped_call: false,
             starts: StartOutcome::Unknown,
             withheld: Vec::new(),
         }
@@ -413,6 +416,7 @@ impl StartAttempt {
             incomplete: None,
             is_unstorable: false,
             is_kept: false,
+            has_skipped_call: false,
             starts: StartOutcome::Unknown,
             withheld: Vec::new(),
         };
@@ -422,6 +426,7 @@ impl StartAttempt {
                 RenderLine::OnlyAtBoot(reason) => attempt.incomplete = Some(reason),
                 RenderLine::NotStorable => attempt.is_unstorable = true,
                 RenderLine::Kept => attempt.is_kept = true,
+                RenderLine::SkippedCall => attempt.has_skipped_call = true,
                 RenderLine::Starts if attempt.starts != StartOutcome::Unknown => {}
                 RenderLine::Starts => attempt.starts = StartOutcome::Starts,
                 RenderLine::DoesNotStart(reason) => attempt.starts = StartOutcome::Fails(reason),
@@ -445,6 +450,7 @@ mod tests {
                 incomplete: None,
                 is_unstorable: false,
                 is_kept: false,
+                has_skipped_call: false,
                 starts: StartOutcome::Starts
             }
         );
@@ -454,6 +460,7 @@ mod tests {
             incomplete: Some("a fun".to_owned()),
             is_unstorable: false,
             is_kept: false,
+            has_skipped_call: false,
             starts: StartOutcome::Fails("a flag".to_owned()),
         };
         assert_eq!(both, expected);
@@ -463,10 +470,17 @@ mod tests {
                 incomplete: None,
                 is_unstorable: false,
                 is_kept: false,
+                has_skipped_call: false,
                 starts: StartOutcome::Unknown,
                 withheld: Vec::new()
             }
         );
+    }
+
+    #[test]
+    fn a_skipped_call_is_reported_and_fails_nothing() {
+        let attempt = StartAttempt::read(&format!("{}\n{}\n", RenderLine::SkippedCall, RenderLine::Starts));
+        assert!(attempt.has_skipped_call && attempt.has_passed());
     }
 
     #[test]

@@ -8,7 +8,8 @@ use super::arguments::{self, of_variable};
 use super::by_link;
 use super::erlexec::{PRIVATE, RESOLVER, SCRIPT_VARIABLES};
 use super::managed::{ADDRESS_FLAG, FLAG_VARIABLES};
-use super::script::{SITE_FILES, ScriptKind, given_as};
+use super::nested;
+use super::script::{Handover, SITE_FILES, ScriptKind, given_as};
 use crate::root::layout::{Layout, read_pointer};
 use procfs::process::Process;
 use relupd_core::ids::{AppName, ReleaseName, ReleaseVersion};
@@ -67,6 +68,12 @@ pub fn ask(
             "`{what}` is disabled because relupd manages {app}"; hint: "see `relupctl {instead} --help`"
         );
         return Err(LaunchError::Ask { reason });
+    }
+    if !["version", "pid"].contains(&what)
+        && let Some(handover) = Handover::inherited()
+        && nested::skip(&handover)?
+    {
+        return Ok(());
     }
     let vm = RunningVm::find(layout)?;
     let version = running_version(layout, app)?;

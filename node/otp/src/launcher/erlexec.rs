@@ -6,7 +6,7 @@ use super::boot_script::{self, Additions};
 use super::distribution::{self, DistributionSettings, epmd_variables, is_name_taken};
 use super::modules::LinkCode;
 use super::script::{ErlexecTask, HANDOVER, Handover, PROGRAM_VARIABLE, TEMPORARY_NAME};
-use super::{dumps, evaluate, identity, managed, render, slot};
+use super::{dumps, evaluate, identity, managed, nested, render, slot};
 use crate::root::layout::Layout;
 use relupd_core::message;
 use relupd_host::launcher::error::{LaunchError, io_error};
@@ -22,11 +22,9 @@ use std::process::Command;
 /// Boot files of the helper VMs that scripts run before they start the app.
 const HELPER_BOOT_FILES: [&str; 3] = ["start_clean", "start_sasl", "no_dot_erlang"];
 
-/// Execs the VM. Returns only on failure, or after writing or testing a configuration.
+/// Execs the VM. Returns only on failure, after writing or testing a configuration, or if a check skips the VM.
 pub fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError> {
-    let handed = env::var(HANDOVER).ok();
-    let handover: Option<Handover> = handed.and_then(|handed| serde_json::from_str(&handed).ok());
-    let Some(handover) = handover else {
+    let Some(handover) = Handover::inherited() else {
         let source = io::Error::other(message!(
             "missing or invalid"; hint: "start the app with `relupd launch APP`"
         ));
@@ -38,12 +36,17 @@ pub fn erlexec(given: Vec<OsString>) -> Result<(), LaunchError> {
     let command = || {
         let mut command = Command::new(Path::new(&binaries).join("erlexec"));
         command.envs(env::vars_os().map(|(name, value)| (name, with_real_paths(value, &handover))));
+        nested::lift_guard(&mut command);
         command
     };
     let boot = arguments::value(&given, "-boot").map(Path::new).and_then(Path::file_name);
     if boot.is_none_or(|boot| HELPER_BOOT_FILES.iter().any(|helper| boot == *helper)) {
+        if !nested::is_name_lookup(&given) && nested::skip(&handover)? {
+            return Ok(());
+        }
         return Err(execute(command().args(managed::for_helpers(&handover.task)).args(given)));
     }
+    nested::report(&handover)?;
     let command = || {
         let mut command = command();
         command.env_remove(HANDOVER).env_remove(PROGRAM_VARIABLE);

@@ -16,6 +16,7 @@ pub mod inspect;
 pub mod leftovers;
 pub(crate) mod managed;
 mod modules;
+mod nested;
 #[cfg(any(test, feature = "testing"))]
 pub mod proc;
 mod providers;

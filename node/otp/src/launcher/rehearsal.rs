@@ -1,6 +1,7 @@
 //! Runs a release's start script without booting the app, to find out what it would do.
 
 use super::home::Home;
+use super::nested;
 use super::script::{ErlexecTask, Handover, StartScript};
 use crate::root::layout::{Layout, START_ERL, read_pointer};
 use crate::root::writable::merge::update_shared;
@@ -27,7 +28,11 @@ pub(super) fn run_script(
     let pointer =
         pointer.target().ok_or_else(|| LaunchError::Incomplete { version: version.to_string(), path })?;
     let handover = Handover::new(layout, pointer, home, task)?;
-    Err(execute(&mut script.command(home, &handover)?))
+    let mut command = script.command(home, &handover)?;
+    if handover.task.check_directory().is_some() {
+        nested::guard(&mut command, &pointer.erts.to_string());
+    }
+    Err(execute(&mut command))
 }
 
 impl ScriptArgs {

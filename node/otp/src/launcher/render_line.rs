@@ -7,6 +7,7 @@ use std::fmt;
 const ONLY_AT_BOOT: &str = "only at boot: ";
 const NOT_STORABLE: &str = "relupd-not-storable";
 const KEPT: &str = "relupd-kept";
+const SKIPPED_CALL: &str = "relupd-skipped-call";
 const STARTS: &str = "the VM starts";
 const DOES_NOT_START: &str = "the VM does not start: ";
 
@@ -18,6 +19,8 @@ pub(crate) enum RenderLine {
     NotStorable,
     /// The completed configuration is kept for `relupd render --reuse`.
     Kept,
+    /// The start script tried to evaluate something, which a check does not allow.
+    SkippedCall,
     Starts,
     DoesNotStart(String),
 }
@@ -29,6 +32,7 @@ impl RenderLine {
         match line {
             NOT_STORABLE => Some(Self::NotStorable),
             KEPT => Some(Self::Kept),
+            SKIPPED_CALL => Some(Self::SkippedCall),
             STARTS => Some(Self::Starts),
             _ => after(ONLY_AT_BOOT)
                 .map(Self::OnlyAtBoot)
@@ -43,6 +47,7 @@ impl fmt::Display for RenderLine {
             Self::OnlyAtBoot(reason) => write!(f, "{ONLY_AT_BOOT}{reason}"),
             Self::NotStorable => f.write_str(NOT_STORABLE),
             Self::Kept => f.write_str(KEPT),
+            Self::SkippedCall => f.write_str(SKIPPED_CALL),
             Self::Starts => f.write_str(STARTS),
             Self::DoesNotStart(reason) => write!(f, "{DOES_NOT_START}{reason}"),
         }
@@ -59,6 +64,7 @@ mod tests {
             (RenderLine::OnlyAtBoot("a fun".to_owned()), "only at boot: a fun"),
             (RenderLine::NotStorable, "relupd-not-storable"),
             (RenderLine::Kept, "relupd-kept"),
+            (RenderLine::SkippedCall, "relupd-skipped-call"),
             (RenderLine::Starts, "the VM starts"),
             (RenderLine::DoesNotStart("a flag".to_owned()), "the VM does not start: a flag"),
         ] {

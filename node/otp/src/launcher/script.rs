@@ -87,6 +87,20 @@ pub(crate) enum ErlexecTask {
     Evaluate { expressions: String },
 }
 
+impl ErlexecTask {
+    /// The private directory of a task that only inspects the release. `None` if the task may change the app's data.
+    pub(super) const fn check_directory(&self) -> Option<&'static str> {
+        match self {
+            Self::Render { .. } | Self::Rehearse { .. } => Some(OF_RENDER),
+            Self::Identify => Some(OF_IDENTIFY),
+            Self::Boot | Self::Evaluate { .. } => None,
+        }
+    }
+}
+
+const OF_RENDER: &str = "render";
+const OF_IDENTIFY: &str = "identify";
+
 /// Passed from `relupd launch` through the script to `relupd erlexec`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Handover {
@@ -154,6 +168,11 @@ impl Handover {
         })
     }
 
+    /// That of the start script which has started this process, if any.
+    pub(super) fn inherited() -> Option<Self> {
+        serde_json::from_str(&std::env::var(HANDOVER).ok()?).ok()
+    }
+
     pub(super) fn scratch(&self) -> &Path {
         self.scratch.as_ref().unwrap_or(&self.private)
     }
@@ -199,9 +218,9 @@ impl StartScript {
         let private = match handover.task {
             ErlexecTask::Boot => make_private(handover.scratch(), &handover.instance())?,
             ErlexecTask::Render { .. } | ErlexecTask::Rehearse { .. } => {
-                make_private(handover.scratch(), "render")?
+                make_private(handover.scratch(), OF_RENDER)?
             }
-            ErlexecTask::Identify => make_private(handover.scratch(), "identify")?,
+            ErlexecTask::Identify => make_private(handover.scratch(), OF_IDENTIFY)?,
             // Commands and tasks can run at the same time, so each is given its own directory.
             ErlexecTask::Evaluate { .. } => match std::env::var_os("RELX_OUT_FILE_PATH") {
                 Some(own) => PathBuf::from(own),

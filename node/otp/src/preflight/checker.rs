@@ -10,6 +10,7 @@ use super::host::HostChecks;
 use super::hot::HotChecks;
 use super::listen::check_address;
 use super::overlap::OverlapChecks;
+use super::skipped_call::check_skipped_call;
 use super::start::StartChecks;
 use super::state::check_position;
 use super::tls::TlsCheck;
@@ -124,6 +125,7 @@ impl Checker {
             );
         }
         checks.extend(self.start.check_start(&attempt, transition).await);
+        checks.extend(attempt.has_skipped_call.then(|| check_skipped_call(transition)));
         checks.extend(exposure_checks(&self.root, &self.app_vm, transition, environment).await?);
         checks.extend(check_own_files(&self.files, &transition.to.version).await);
         checks.extend(check_new_vm_name(&self.root, transition.old_version()).await?);

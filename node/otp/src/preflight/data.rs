@@ -2,6 +2,7 @@
 
 use super::WHAT;
 use super::files::check_peer_list;
+use super::skipped_call::check_skipped_call;
 use crate::audit::data_files::{DataFile, DataKind};
 use crate::audit::list_paths;
 use crate::configuration::Renderer;
@@ -9,6 +10,7 @@ use crate::error::Result;
 use crate::launcher::identity::{Identity, node_name};
 use crate::launcher::inspect::Holdings;
 use crate::launcher::rehearsal::ScriptArgs;
+use crate::launcher::render_line::RenderLine;
 use crate::queries::app_vm::AppVm;
 use crate::root::layout::Layout;
 use crate::root::release_root::ReleaseRoot;
@@ -85,10 +87,11 @@ impl DataChecks {
         if !may_differ {
             return Ok(checks);
         }
-        let identity = match self.identify(next).await {
-            Ok(identity) => identity,
+        let (identity, has_skipped_call) = match self.identify(next).await {
+            Ok(identified) => identified,
             Err(why) => return Ok([checks, vec![check(CheckName::KEEPS_NAME, unknown(&why))]].concat()),
         };
+        checks.extend(has_skipped_call.then(|| check_skipped_call(next.transition)));
         // A VM that has just exited has no arguments.
         let name = match pid.map_or(Ok(None), process::arguments) {
             Ok(arguments) => kept_name(arguments.map(|words| node_name(&words)), files, &identity),
@@ -123,17 +126,19 @@ impl DataChecks {
         }
     }
 
-    async fn identify(&self, next: &NextStart<'_>) -> Result<Identity, String> {
+    /// Also returns whether a nested call of the start script was skipped.
+    async fn identify(&self, next: &NextStart<'_>) -> Result<(Identity, bool), String> {
         let job = self.identify_job(next).await.map_err(|error| chain(&error))?;
         let _lock = self.renderer.rendering.lock().await;
         let output = self.service.job(job, SCRIPT_TIMEOUT).await;
         let output = output.map_err(|error| format!("the start script failed: {}", chain(&error)))?;
         let identity =
             Identity::read(&output).ok_or_else(|| "the start script did not start a VM".to_owned())?;
-        Ok(match &next.node_name {
+        let identity = match &next.node_name {
             Some(name) => Identity { name: self.vm.link.slot().node_name(name), ..identity },
             None => identity,
-        })
+        };
+        Ok((identity, output.lines().any(|line| RenderLine::parse(line) == Some(RenderLine::SkippedCall))))
     }
 
     /// The other slot has a different node name by design, so the next start is tried in the current slot.

@@ -12,6 +12,7 @@ pub mod hot;
 mod listen;
 pub(crate) mod overlap;
 pub mod proxy;
+mod skipped_call;
 pub(crate) mod start;
 mod state;
 pub(crate) mod tls;
