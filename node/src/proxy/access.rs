@@ -8,22 +8,27 @@ use relupd_core::spec::Proxy;
 const ADMIT: &str = "http-request set-var(txn.is_admitted) bool(1)";
 const IS_ADMITTED: &str = "{ var(txn.is_admitted) -m found }";
 
-/// Needs the variables `app` and `client`, and the ACL `trusted.APP` if the app has balancers. No path is exempt, because
+/// Also holds if a trusted balancer has ended the visitor's TLS.
+const IS_HTTPS: &str = "{ var(txn.scheme) -m str https }";
+
+/// Needs the variables `app`, `client` and `scheme`, and the ACL `trusted.APP` if the app has balancers. No path is exempt, because
 /// the app may read a path differently. What must stay public has been answered by earlier rules.
 pub(super) fn rules(app: &AppName, site: &Site) -> Vec<String> {
     if !site.proxy.is_private() {
         return Vec::new();
     }
     let is_app = is_for(app);
+    let needs_https = site.proxy.https.is_some() && site.proxy.password_secret.is_some();
     let mut lines = Vec::new();
     let refusal = match &site.password {
         _ if site.proxy.password_secret.is_none() => response(403, "This site is private."),
         Some(HashedPassword { salt, digest }) if is_word(salt) && is_word(digest) => {
-            lines.push(format!(
-                "{ADMIT} if {is_app} {{ http_auth_pass,concat({salt}),sha2(256),hex -m str {digest} }}"
-            ));
+            let has_password = format!("{{ http_auth_pass,concat({salt}),sha2(256),hex -m str {digest} }}");
+            // A client whose password worked over plain HTTP would keep sending it that way.
+            let is_safe = if needs_https { format!(" {IS_HTTPS}") } else { String::new() };
+            lines.push(format!("{ADMIT} if {is_app}{is_safe} {has_password}"));
             // The app might log the password. Any other credentials are the app's own.
-            lines.push(format!("http-request del-header authorization if {is_app} {IS_ADMITTED}"));
+            lines.push(format!("http-request del-header authorization if {is_app} {has_password}"));
             let challenge = format!(r#"hdr www-authenticate 'Basic realm="{app}", charset="UTF-8"'"#);
             format!("{} {challenge}", response(401, "This site needs a password."))
         }
@@ -35,6 +40,11 @@ pub(super) fn rules(app: &AppName, site: &Site) -> Vec<String> {
         }
     };
     lines.extend(admit_networks(app, &site.proxy));
+    if needs_https {
+        // Only a name without a valid certificate gets here, because the others are redirected.
+        let refusal = response(403, "This site is private, and asks for its password only over HTTPS.");
+        lines.push(format!("{refusal} if {is_app} !{IS_ADMITTED} !{IS_HTTPS}"));
+    }
     lines.push(format!("{refusal} if {is_app} !{IS_ADMITTED}"));
     lines
 }
@@ -62,6 +72,7 @@ fn response(status: u16, text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use relupd_core::spec::Acme;
 
     fn rules_of(allow: &[&str], secret: Option<&str>, digest: Option<&str>) -> String {
         let proxy = Proxy {
@@ -72,6 +83,22 @@ mod tests {
         let password =
             digest.map(|digest| HashedPassword { salt: "00".to_owned(), digest: digest.to_owned() });
         rules(&"shop".parse().unwrap(), &Site { proxy, password, ..Site::default() }).join("\n")
+    }
+
+    #[test]
+    fn with_https_plain_http_is_refused_before_a_password_is_requested() {
+        let proxy = Proxy {
+            https: Some(Acme { directory: "https://ca.example".to_owned(), profile: None }),
+            password_secret: Some("DOOR".to_owned()),
+            ..Proxy::default()
+        };
+        let password = Some(HashedPassword { salt: "00".to_owned(), digest: "11".to_owned() });
+        let lines = rules(&"shop".parse().unwrap(), &Site { proxy, password, ..Site::default() });
+        let [admit, _, plain, challenge] = &lines[..] else { panic!("{lines:?}") };
+        assert!(admit.starts_with(ADMIT) && admit.contains(IS_HTTPS), "{admit}");
+        assert!(plain.contains("status 403") && plain.ends_with(&format!("!{IS_HTTPS}")), "{plain}");
+        assert!(challenge.contains("status 401"), "{challenge}");
+        assert!(!rules_of(&[], Some("DOOR"), Some("11")).contains(IS_HTTPS));
     }
 
     #[test]
