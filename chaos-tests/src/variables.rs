@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 /// Lines of `[environment]`.
 pub const ENVIRONMENT: &str = r#"COLOUR = "spec"
 BLANKS = " two  blanks "
-DOLLARS = "$HOME ${HOME} %h"
+DOLLARS = "{{literal}}$HOME ${HOME} %h"
 EMPTY = ""
 NODE = "{{node.name}}"
 QUOTES = 'say "hi" \o/'

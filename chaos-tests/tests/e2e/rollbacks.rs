@@ -44,9 +44,13 @@ async fn a_replaced_secret_is_named_by_a_restart_and_by_a_rollback_which_can_kee
     says(&checkout, 0, "secrets list", &["not set"]).await;
     checkout.write("../first", "A=first").unwrap();
     says(&checkout, 0, "secrets import ../first", &["secret A set"]).await;
-    let deployed = checkout.expect(0, "deploy --yes").await.unwrap();
-    assert_says(&deployed, &["B seems to contain a variable"]);
-    assert!(!deployed.contains("HIDDEN"), "{deployed}");
+    let refused = checkout.expect(1, "deploy --yes").await.unwrap();
+    assert_says(&refused, &["environment.B contains a variable", "{{literal}}"]);
+    assert!(!refused.contains("HIDDEN"), "{refused}");
+    checkout.edit(SPEC, "B = 'a:", "B = '{{literal}}a:").unwrap();
+    checkout.commit("Use a secret").await.unwrap();
+    says(&checkout, 0, "deploy --yes", &["is completed"]).await;
+    says(&checkout, 0, "app rpc System.get_env(~s(B))", &["a:${HIDDEN}"]).await;
 
     checkout.write("../second", "A=second").unwrap();
     says(&checkout, 0, "secrets import ../second", &["secret A replaced", "run `relupctl deploy`"]).await;

@@ -261,6 +261,7 @@ pub(crate) fn spec(
     spec.upgrade.explicit = ExplicitRefusals::in_text(text);
     spec.check_format(state.format).map_err(refused)?;
     let applied = state.apps.get(&spec.name).map(|app| &app.spec);
+    spec.check_added_values(applied, state.format).map_err(invalid)?;
     let of_services = published::reconcile(applied, &mut spec, is_admin).map_err(forbidden)?;
     let windows = applied.map(|applied| applied.upgrade.window.as_slice());
     crate::window::check(&spec.upgrade.window, windows.unwrap_or_default())

@@ -13,6 +13,7 @@ mod memory;
 mod min_healthy;
 mod overlap;
 mod parse;
+mod placeholders;
 mod programs;
 mod proxy;
 mod reference;

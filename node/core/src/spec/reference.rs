@@ -1,8 +1,8 @@
-//! Recognizes values that were written for another tool to resolve, and near misses of `{{secret.NAME}}`. relupd passes
+//! Recognizes values that were written for another tool to resolve, and near misses of `{{secret.NAME}}`. relupd would pass
 //! them on as they are, so the app would run with a password that anybody can read.
 
 use super::check::environment_name;
-use super::template::secret_name;
+use super::template::{LITERAL, secret_name};
 use std::fmt;
 
 /// How references to the secrets of common tools begin.
@@ -57,9 +57,12 @@ impl Reference {
         }
     }
 
-    /// Also finds a reference within a longer value, such as a URL.
+    /// Also finds a reference within a longer value, such as a URL. A value that is marked as literal has none.
     #[must_use]
     pub fn find(text: &str) -> Option<Self> {
+        if text.starts_with(LITERAL) {
+            return None;
+        }
         if let Some(whole) = Self::of_whole(text.trim()) {
             return Some(whole);
         }
@@ -69,6 +72,8 @@ impl Reference {
             Some(Self::Placeholder)
         } else if has_variable(text) {
             Some(Self::Variable)
+        } else if has_command(text) {
+            Some(Self::Command)
         } else {
             None
         }
@@ -96,13 +101,27 @@ fn is_constant(text: &str) -> bool {
 }
 
 /// Whether the text has a `${NAME}`, a `${NAME:-default}` or a `$NAME`. A random password can contain `$A`, so a name
-/// without braces needs an underscore.
+/// without braces needs an underscore, or must be a whole part of a path, a list or a URL.
 fn has_variable(text: &str) -> bool {
     let is_end = |c: char| !c.is_ascii_alphanumeric() && c != '_';
-    text.split('$').skip(1).any(|rest| match rest.strip_prefix('{') {
-        Some(braced) => braced.contains('}') && braced.split([':', '}']).next().is_some_and(is_name),
+    let is_part = |part: &str| part.strip_prefix('$').is_some_and(|name| name.len() > 2 && is_constant(name));
+    let is_inside = |rest: &str| match rest.strip_prefix('{') {
+        Some(braced) => {
+            braced.contains('}') && braced.split([':', '-', '?', '}']).next().is_some_and(is_name)
+        }
         None => rest.split(is_end).next().is_some_and(|name| is_constant(name) && name.contains('_')),
-    })
+    };
+    text.split('$').skip(1).any(is_inside) || text.split([':', '/', '@', '=', ',', ' ']).any(is_part)
+}
+
+/// Whether the text has a tag of ERB or EEx, or a `$(command)`.
+fn has_command(text: &str) -> bool {
+    let is_command = |rest: &str| {
+        let word = rest.split_once(')').and_then(|(command, _)| command.split(' ').next());
+        word.is_some_and(|word| word.len() > 1 && is_name(word))
+    };
+    text.split_once("<%=").is_some_and(|(_, rest)| rest.contains("%>"))
+        || text.split("$(").skip(1).any(is_command)
 }
 
 /// Each run of opening braces: its length, and the text after it.
@@ -121,13 +140,16 @@ fn is_placeholder(count: usize, inner: &str) -> bool {
     }
     let words = inner.split('}').next().unwrap_or_default().trim().to_ascii_lowercase();
     let starts_with = |starts: &[&str]| starts.iter().any(|start| words.starts_with(start));
-    if words.contains(',') {
+    // The arguments of a call, as in Jinja's `lookup('env', 'KEY')`, have commas too.
+    if words.split('(').next().is_some_and(|start| start.contains(',')) {
         false
     } else if count == 1 {
         starts_with(&["secret.", "secrets."])
     } else {
+        let is_own = words.starts_with("node.") || words == "app.port";
+        let is_expression = words.starts_with(|c: char| c.is_ascii_alphabetic() || "._-$".contains(c));
         starts_with(&["secret", "env.", ".env.", "vault"])
-            || is_constant(inner.split('}').next().unwrap_or_default().trim())
+            || (is_expression && !is_own && inner.contains("}}"))
     }
 }
 
@@ -156,6 +178,8 @@ mod tests {
             "${{ secrets.KEY }}",
             "ecto://a:${PASS:-x}@db",
             "ecto://a:$DB_PASS@db",
+            "ecto://$USER@db",
+            "$HOME/data",
         ];
         let placeholders = [
             "{{secrets.KEY}}",
@@ -168,6 +192,10 @@ mod tests {
             "secret.KEY",
             "{{ env.KEY }}",
             "{{ API_KEY }}",
+            "{{ .Values.key }}",
+            "https://{{ db_host }}/shop",
+            "{{ lookup('env', 'KEY') }}",
+            "a{{ op://a/b/c }}",
             "{{secret.A}}:{{secrets.B}}",
         ];
         let plain = [
@@ -178,12 +206,14 @@ mod tests {
             "$2b$10$abc",
             "pa$$W0rd",
             "secret.key",
+            "{{literal}}${HOME}",
+            "{{127,0,0,1},8080}",
             r#"{"secret": 1}"#,
             "[{{secret, 1}, 2}]",
         ];
         for (expected, values) in [
             (Some(Reference::Variable), &variables[..]),
-            (Some(Reference::Command), &["$(cat key)", "<%= ENV['KEY'] %>"]),
+            (Some(Reference::Command), &["$(cat key)", "<%= ENV['KEY'] %>", "a<%= @key %>", "a:$(KEY)@b"]),
             (Some(Reference::PasswordManager), &["op://shop/stripe/key", " {{ op://a/b/c }}"]),
             (Some(Reference::Placeholder), &placeholders),
             (None, &plain),

@@ -3,7 +3,7 @@
 //! also use `{{secret.NAME}}`, which is expanded last, when the app starts.
 //!
 //! Double braces of other languages (Erlang, Go, Jinja) are left unchanged. To escape a variable, double its braces:
-//! `{{{{node.name}}}}`.
+//! `{{{{node.name}}}}`. A value that starts with [`LITERAL`] may contain another tool's placeholder.
 
 use super::check;
 use crate::Message;
@@ -11,6 +11,9 @@ use crate::ids::NodeId;
 use crate::toml_reader::Section;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+
+/// Starts a value whose text is meant as it is written. It expands to nothing.
+pub(super) const LITERAL: &str = "{{literal}}";
 
 /// Values of the variables on one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,7 +147,7 @@ pub(super) fn only_secret(text: &str) -> Option<&str> {
 
 fn pieces(text: &str) -> Result<Vec<Piece<'_>>, TemplateError> {
     let mut pieces = Vec::new();
-    let mut rest = text;
+    let mut rest = text.strip_prefix(LITERAL).unwrap_or(text);
     while let Some((start, opened)) = next_variable(rest) {
         let braces = &rest[start..];
         let Some((variable, _)) = braces[opened..].split_once("}}") else {
@@ -247,6 +250,12 @@ mod tests {
         let text = "{{node.name}}/{{ node.address }}/{{node.labels.rack}}/{{node.id}}/{x}";
         let expected = format!("web-1/10.0.0.7/r7/{}/{{x}}", node.id);
         assert_eq!(expand(text, &node, Addresses::Plain), Ok(expected));
+    }
+
+    #[test]
+    fn the_mark_of_a_literal_value_is_removed() {
+        let expanded = expand("{{literal}}${HOME}/{{node.name}}", &node("10.0.0.7"), Addresses::Plain);
+        assert_eq!(expanded.as_deref(), Ok("${HOME}/web-1"));
     }
 
     #[test]
