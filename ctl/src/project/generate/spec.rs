@@ -124,16 +124,18 @@ fn optional_keys(draft: &mut Draft, facts: &Facts) {
     }
 }
 
-/// Proposes a task in place of a migration that the start script runs. Returns whether it has found one.
+/// Proposes a task in place of the code that the start script evaluates. Returns whether that is the migration.
 fn migration_at_start(draft: &mut Draft, facts: &Facts) -> bool {
     let call = r#"(?:bin/\S+|\$0"?) +eval +(?:'([^'\n]+)'|"([^"$\\\n]+)")"#;
     let Some(place) = facts.locate(&["env.sh.eex"], call) else { return false };
     let run = format!("run = [\"bin/{}\", \"eval\", {}]", facts.release, string(place.text));
-    draft.section("[[task]]", &["name = \"migrate\"".to_owned(), run]);
+    let migrates = place.text.to_lowercase().contains("migrat");
+    let name = if migrates { "migrate" } else { "prepare" };
+    draft.section("[[task]]", &[format!("name = \"{name}\""), run]);
     draft.note(format!(
         "{place} evaluates code at each start, so deploys restart the app. The spec now runs it as a task; remove the call there"
     ));
-    true
+    migrates
 }
 
 /// Calls the function that `mix phx.gen.release` writes, or else does the same.
