@@ -21,6 +21,7 @@ pub(crate) mod remove;
 pub(crate) mod serving;
 pub(crate) mod setup;
 pub(crate) mod shell;
+pub(crate) mod site_access;
 pub(crate) mod survey;
 pub(crate) mod team;
 pub(crate) mod tunnel;

@@ -1,12 +1,18 @@
 //! Decides which ports of apps to close, so that clients cannot bypass the proxy. Something may depend on the open port
-//! of an existing app, such as Prometheus, so that is closed only on request.
+//! of an existing app, such as Prometheus, so that is closed only on request, or if its site is private.
 
 use super::proxy::units_of;
 use relupd_core::spec::AppSpec;
 use relupd_core::{Message, message};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 pub(crate) const SCRIPT: &str = include_str!("scripts/ports.sh");
+
+const FIRST_UNPRIVILEGED: u16 = 1024;
+
+/// relupd's default port and the ones after it. A new host does not listen on them yet.
+const DAEMON_PORTS: RangeInclusive<u16> = 7400..=7409;
 
 /// By the name of the app. An empty set records that the user wants its ports open.
 pub(crate) type ClosedPorts = BTreeMap<String, BTreeSet<u16>>;
@@ -74,7 +80,7 @@ pub(crate) fn choose(
     host: &PortFacts,
 ) -> Result<Option<BTreeSet<u16>>, Message> {
     let name = app.spec.name.as_str();
-    let stays_open = app.flag.is_none() && earlier.is_some_and(BTreeSet::is_empty);
+    let stays_open = app.flag.is_none() && !is_private(app.spec) && earlier.is_some_and(BTreeSet::is_empty);
     if app.flag == Some(PortsFlag::Open) || stays_open {
         return Ok(Some(BTreeSet::new()));
     }
@@ -89,18 +95,44 @@ pub(crate) fn choose(
     let own = BTreeSet::from(listen.ports);
     // A rollback may bring back the earlier ports.
     let wanted = &own | earlier.unwrap_or(&BTreeSet::new());
-    let units = units_of(name, None);
-    let is_used_by_another = host.listening.iter().any(|(port, unit)| {
-        own.contains(port) && !units.contains(unit) && earlier.is_none_or(|closed| !closed.contains(port))
-    });
-    let is_harmless = (app.is_new || earlier.is_some()) && !is_used_by_another;
-    if is_harmless || app.flag == Some(PortsFlag::Close) {
+    let is_harmless = (app.is_new || earlier.is_some()) && !is_used_by_another(name, &own, earlier, host);
+    if is_harmless || is_private(app.spec) || app.flag == Some(PortsFlag::Close) {
         return Ok(Some(wanted));
     }
     Err(message!(
         "setup has not closed the ports of {name} ({}), so clients may be able to bypass the proxy", list(&own);
         hint: "once no other host needs them, pass --close-ports; to keep them open, pass --open-ports"
     ))
+}
+
+/// The ports to close for the private site of another project. Any operator can apply a spec, so it must not make root
+/// close the port of a system service or of another program.
+pub(crate) fn of_other_site(
+    spec: &AppSpec,
+    earlier: Option<&BTreeSet<u16>>,
+    host: &PortFacts,
+) -> Option<BTreeSet<u16>> {
+    let own = BTreeSet::from(spec.listen.as_ref().filter(|_| is_private(spec))?.ports);
+    let is_harmless = own.iter().all(|port| *port >= FIRST_UNPRIVILEGED && !DAEMON_PORTS.contains(port))
+        && !is_used_by_another(spec.name.as_str(), &own, earlier, host);
+    is_harmless.then(|| &own | earlier.unwrap_or(&BTreeSet::new()))
+}
+
+pub(crate) fn is_private(spec: &AppSpec) -> bool {
+    spec.is_behind_proxy() && spec.proxy.as_ref().is_some_and(|proxy| proxy.is_private())
+}
+
+/// Whether a program other than the app listens on one of these ports that is not closed yet.
+fn is_used_by_another(
+    app: &str,
+    own: &BTreeSet<u16>,
+    earlier: Option<&BTreeSet<u16>>,
+    host: &PortFacts,
+) -> bool {
+    let units = units_of(app, None);
+    host.listening.iter().any(|(port, unit)| {
+        own.contains(port) && !units.contains(unit) && earlier.is_none_or(|closed| !closed.contains(port))
+    })
 }
 
 /// A note about closed ports that belong to none of these apps. Their app may still await its first deploy.
@@ -139,6 +171,23 @@ mod tests {
             let chosen = chosen.map_or_else(|_| "a note".to_owned(), |ports| list(&ports.unwrap()));
             assert_eq!(chosen, expected, "{is_new} {flag:?} {earlier:?} {listeners}");
         }
+    }
+
+    #[test]
+    fn the_ports_of_a_private_site_are_closed_without_a_flag() {
+        let private = |port: u16| {
+            let text = format!("name = 'shop'\nproxy = {{ ports = [{port}], allow = ['10.0.0.0/8'] }}");
+            relupd_core::spec::parse(&text).unwrap()
+        };
+        let (spec, bare) = (private(4000), PortFacts::default());
+        let app = OwnApp { spec: &spec, is_new: false, flag: None };
+        for earlier in [None, Some(&BTreeSet::new())] {
+            assert_eq!(choose(&app, earlier, &bare).unwrap(), Some(BTreeSet::from([4000])));
+            assert_eq!(of_other_site(&spec, earlier, &bare), Some(BTreeSet::from([4000])));
+        }
+        let shared = PortFacts::parse("", "", "*:4000\tpostgres\tpostgresql.service");
+        assert_eq!(of_other_site(&spec, None, &shared), None);
+        assert_eq!(of_other_site(&private(22), None, &bare), None);
     }
 
     #[test]

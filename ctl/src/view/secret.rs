@@ -8,6 +8,11 @@ pub(crate) const fn is_pending(secret: &v1::Secret) -> bool {
     !secret.variables.is_empty() && secret.runs != secret.version
 }
 
+/// Whether the proxy asks visitors for this secret.
+pub(crate) fn is_site_password(secret: &v1::Secret) -> bool {
+    secret.variables.iter().any(|user| user == "proxy.password")
+}
+
 /// `is_own` says whether the app is that of the project in this directory.
 pub(crate) fn apply_hint(app: &str, is_own: bool) -> String {
     let place = if is_own { String::new() } else { format!(" in the project of {app}") };
@@ -20,6 +25,8 @@ pub(crate) fn hint(secret: &v1::Secret, app: &str, is_own: bool) -> String {
         format!(
             "not used yet; it takes effect once a spec with `{{{{secret.{name}}}}}` in [environment] is deployed"
         )
+    } else if secret.runs == secret.version && is_site_password(secret) {
+        "every proxy of the site now requires this password".to_owned()
     } else if secret.runs == secret.version {
         "the app already uses this value".to_owned()
     } else {

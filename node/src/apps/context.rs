@@ -36,6 +36,7 @@ use relupd_core::state::actor::Actor;
 use relupd_core::state::app::Order;
 use relupd_core::state::command::Command;
 use relupd_core::state::release::ReleaseId;
+use relupd_core::state::rollout::kind::RolloutKind;
 use relupd_core::state::{ClusterState, Outcome};
 use relupd_core::{AnyError, Message, message};
 use relupd_host::driver::Driver;
@@ -44,6 +45,7 @@ use relupd_host::service::process;
 use relupd_host::service::systemd::SystemBus;
 use relupd_host::tasks::TaskHost;
 use relupd_host::traffic::keep_redirect;
+use relupd_otp::preflight::own_port::excuse_own_port;
 use relupd_otp::queries::app_vm::AppVm;
 use relupd_release::manifest::Manifest;
 use relupd_release::verdict::UpgradeVerdict;
@@ -440,7 +442,12 @@ impl AgentContext for HostContext {
 
     async fn proxy_check(&self, app: &AppName, settings: SettingsId) -> Option<Check> {
         let state = self.cluster.state();
-        proxy_check(&self.node, &self.open, &self.monitoring.proxy, state.apps.get(app)?, settings).await
+        let app = state.apps.get(app)?;
+        let found = proxy_check(&self.node, &self.open, &self.monitoring.proxy, app, settings).await?;
+        let rollout = app.rollout.and_then(|id| state.rollout(id).ok());
+        let kind = rollout.map_or(RolloutKind::Planned, |rollout| rollout.plan.kind());
+        let is_installed = app.instances.get(&self.cluster.me()).is_some_and(|own| own.settled.is_some());
+        Some(excuse_own_port(found, kind, is_installed))
     }
 
     fn contact_age(&self, now: Monotonic) -> Duration {

@@ -14,6 +14,7 @@ mod limits;
 pub(crate) mod metering;
 mod one_off;
 pub(crate) mod open;
+mod own_port;
 pub(crate) mod peer_lists;
 pub(crate) mod plan_placement;
 pub(crate) mod preflight;

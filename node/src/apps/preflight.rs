@@ -1,6 +1,7 @@
 //! Runs the preflight checks for a plan on this node. If they need the release, it is fetched and placed first.
 
 use super::open::OpenDrivers;
+use super::own_port;
 use super::plan_placement::PlanPlacement;
 use super::settings::NodeSettings;
 use crate::preflight::{PreflightAnswer, PreflightQuestion, Responder, with_policy};
@@ -185,7 +186,11 @@ pub(super) async fn proxy_check(
         Ok(others)
     });
     let available = proxy.check_available().await;
-    Some(check_proxy(&ProxyFacts { available, unbound, app: address, others, is_behind_proxy }))
+    let found = check_proxy(&ProxyFacts { available, unbound, app: address, others, is_behind_proxy });
+    if matches!(found.result, CheckResult::Failed { .. }) {
+        return Some(found);
+    }
+    Some(own_port::check(node, app, &spec).unwrap_or(found))
 }
 
 /// Whether both specs put a release in the same place, for the same user and service manager.

@@ -1,7 +1,7 @@
 //! Answers operators' queries about an app on this host.
 
 use super::context::HostContext;
-use super::one_off;
+use super::{one_off, own_port};
 use crate::query::{AppHost, AppQuery, HostError};
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -49,6 +49,15 @@ impl AppHost for HostContext {
             AppQuery::Access(_) => return Err("access records belong to a node, not to an app".into()),
             AppQuery::Variables(_) => self.report_variables(app).await,
             AppQuery::Certificates(domains) => self.proxy().check_certificates(&domains.names)?,
+            AppQuery::SiteAccess(_) => {
+                // With an outdated state, this host would confirm the earlier rules.
+                let caught_up = node.cluster.read_barrier().await;
+                caught_up.map_err(|_| message!("it has not caught up with the cluster"))?;
+                self.proxy().check_access(node.cluster.state().app(app)?, node.cluster.me())?;
+            }
+            AppQuery::OwnPorts(_) => {
+                answer.has_open_port = own_port::is_open(state.app(app)?, node.cluster.me())?
+            }
             AppQuery::Uid(_) => answer.uid = Some(self.vm(app)?.uid()),
             AppQuery::Console(asked) => {
                 let step = asked.step.ok_or(message!(

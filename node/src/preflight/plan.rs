@@ -15,6 +15,7 @@ use relupd_core::state::app::App;
 use relupd_core::state::release::{ReleaseId, RevisionId};
 use relupd_core::state::rollout::{Because, Plan, PlanStep};
 use relupd_host::driver::checks::for_app;
+use relupd_otp::preflight::own_port::excuse_own_port;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,6 +51,7 @@ pub(crate) async fn ask_plan(
             with_policy(&app.spec, found)
                 .map(|check| if plan.runs_tasks { check.before_tasks() } else { check })
                 .map(|check| plan.kind().relax(check.with_effective_severity(&plan.purpose)))
+                .map(|check| excuse_own_port(check, plan.kind(), step.from.is_some()))
         };
         *answer = answer.drain(..).map(judged).collect();
         // The checks that turn an overlap into a hold are kept, because they are its reason.

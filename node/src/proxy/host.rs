@@ -1,6 +1,7 @@
 //! This host's proxy, as the rest of the daemon sees it. Routes, configuration and counters each have their own lock,
 //! so that a change of a route does not wait for certificates to be checked or written.
 
+use super::admission::AdmissionRules;
 use super::counters::{Counters, Counts};
 use super::files::Files;
 use super::listening::CurrentWorker;
@@ -15,10 +16,11 @@ use crate::cluster::Cluster;
 use crate::config::Settings;
 use crate::sites::meter::SharedMeter;
 use relupd_core::failover::Tier;
-use relupd_core::ids::AppName;
+use relupd_core::ids::{AppName, NodeId};
 use relupd_core::replacement::Workload;
 use relupd_core::serving::ProxyState;
 use relupd_core::slots::Slot;
+use relupd_core::state::app::App;
 use relupd_core::{Message, message};
 use relupd_host::service::logs::requests::RequestLogs;
 use relupd_net::membership::Forwarding;
@@ -69,6 +71,7 @@ struct ProxyStatus {
     config_problem: Option<Message>,
     is_listening: bool,
     secure_domains: BTreeSet<String>,
+    admission_rules: BTreeMap<AppName, AdmissionRules>,
     /// Those of the current worker.
     backends: BTreeMap<String, Backend>,
 }
@@ -306,6 +309,16 @@ impl HostProxy {
         }
     }
 
+    /// Checks that the proxy admits only the visitors that the app allows now. It admits none to an app that it does not serve.
+    pub(crate) fn check_access(&self, app: &App, node: NodeId) -> Result<(), Message> {
+        let loaded = self.status.borrow().admission_rules.get(app.name()).cloned();
+        let is_served = loaded.is_some() || self.has_site(app.name());
+        if !is_served || loaded == AdmissionRules::wanted(app, node) {
+            return Ok(());
+        }
+        Err(self.problem_of(app.name()).unwrap_or_else(|| message!("its proxy has not loaded the change")))
+    }
+
     pub(super) async fn open_requests(&self, app: &AppName, slot: Slot) -> Result<u64, Message> {
         let mut counters = self.counters.lock().await;
         counters.update(&self.master).await?;
@@ -345,6 +358,7 @@ impl HostProxy {
             status.config_problem = configured.err();
             status.is_listening = loader.is_listening();
             status.secure_domains = loader.secure_domains();
+            status.admission_rules = loader.admission_rules();
         });
     }
 

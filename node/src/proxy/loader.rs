@@ -1,6 +1,7 @@
 //! Brings the proxy's configuration and certificates in line with the sites. That can take long, so routes do not wait
 //! for it.
 
+use super::admission::AdmissionRules;
 use super::certificates::Certificates;
 use super::config::{Config, render};
 use super::files::Files;
@@ -9,11 +10,12 @@ use super::master::{Master, Processes};
 use super::peers::Peering;
 use super::process::{self, ChildProxy, ProxyService};
 use super::site::{Site, Sites};
+use relupd_core::ids::AppName;
 use relupd_core::{Message, message};
 use relupd_sys::clock::{Monotonic, monotonic};
 use relupd_sys::durable::blocking;
 use relupd_sys::fail_point;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -75,6 +77,12 @@ impl Loader {
     pub(super) fn secure_domains(&self) -> BTreeSet<String> {
         let sites = self.loaded.iter().flat_map(|loaded| loaded.sites.values());
         sites.flat_map(Site::secure_domains).cloned().collect()
+    }
+
+    /// Who the current worker admits to each site. Empty if its configuration is not known.
+    pub(super) fn admission_rules(&self) -> BTreeMap<AppName, AdmissionRules> {
+        let sites = self.loaded.iter().flat_map(|loaded| &loaded.sites);
+        sites.map(|(app, site)| (app.clone(), AdmissionRules::of_site(site))).collect()
     }
 
     /// `identity` is the certificate and key for peers.

@@ -2,6 +2,7 @@
 //! the files and what happens after a crash.
 
 mod access;
+mod admission;
 mod certificates;
 mod config;
 mod counters;

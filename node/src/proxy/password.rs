@@ -64,7 +64,7 @@ impl SitePassword {
 }
 
 /// Each version is sealed with a random key. Unlike a new random salt, this one causes no reload when the daemon starts.
-fn salt_of(sealed: &[u8]) -> String {
+pub(super) fn salt_of(sealed: &[u8]) -> String {
     HEXUPPER.encode(&Digest::of(sealed).as_bytes()[..SALT_BYTES])
 }
 

@@ -1,8 +1,8 @@
 //! Sites with `proxy.allow` and `proxy.password`.
 
 use super::shop::{DOMAIN, OWN_PAGE, PATIENCE, Shop};
-use crate::support::assert_says;
-use chaos_tests::cluster::APP;
+use crate::support::{TestCluster, assert_says, quick};
+use chaos_tests::cluster::{APP, ProxyConfig, SpecConfig};
 use chaos_tests::wait;
 use std::fs;
 
@@ -60,12 +60,48 @@ async fn a_private_site_admits_only_its_networks_and_its_password() {
     expect_no_clear_copy(&shop).await;
 
     set_password(&shop, "second").await;
+    assert_eq!(status(&shop, "/headers", &login).await, 401);
     expect(&shop, SECOND_LOGIN, 200).await;
-    expect(&shop, &login, 401).await;
 
     ctl.run(&["app", "maintenance", "on", APP]).await.unwrap();
     assert_eq!(expect(&shop, SECOND_LOGIN, 503).await, OWN_PAGE);
     assert_eq!(status(&shop, "/headers", "").await, 401);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tighter_access_fails_while_the_proxy_of_a_stopped_daemon_admits_visitors() {
+    let mut test = TestCluster::prepared(3).await;
+    test.cluster.enable_proxies().unwrap();
+    test.cluster.form().await.unwrap();
+    let ports = [(); 2].map(|()| test.cluster.another_app_port().unwrap());
+    let spec = |lines: &'static str| SpecConfig {
+        proxy: Some(ProxyConfig { ports, overlaps: false, lines }),
+        ..quick()
+    };
+    test.install(&["0.1.0"], &spec("")).await;
+    let ctl = test.ctl();
+    let door = test.path().join("door.env");
+    let import = ["secrets", "import", APP, door.to_str().unwrap()];
+    fs::write(&door, "DOOR=first\n").unwrap();
+    ctl.run(&import).await.unwrap();
+    test.cluster.stop_daemon(2).await.unwrap();
+    let has_quorum = async || ctl.run(&["cluster", "token"]).await.map(|_| Some(()));
+    wait::until("the others have a leader", PATIENCE, has_quorum).await.unwrap();
+
+    let path = test.cluster.write_spec(&spec("password = '{{secret.DOOR}}'")).unwrap();
+    let apply = ["app", "apply", path.to_str().unwrap()];
+    fs::write(&door, "DOOR=second\n").unwrap();
+    // The second apply changes nothing, and must fail too.
+    for command in [&apply[..], &apply[..], &import[..]] {
+        assert_says(&ctl.expect_refusal(command).await.unwrap(), &["but n3 may still admit visitors"]);
+    }
+    assert_eq!(test.cluster.proxy(0).get(DOMAIN, "/info", "").await.unwrap().status, 401);
+    assert_eq!(test.cluster.proxy(2).get(DOMAIN, "/info", "").await.unwrap().status, 200);
+
+    test.cluster.start_daemon(2).await.unwrap();
+    test.cluster.wait_until_settled().await.unwrap();
+    ctl.run(&import).await.unwrap();
+    assert_eq!(test.cluster.proxy(2).get(DOMAIN, "/info", "").await.unwrap().status, 401);
 }
 
 /// The CA's address is a closed port on this machine, so no certificate arrives.
@@ -86,7 +122,7 @@ async fn with_https_no_password_is_requested_or_accepted_over_plain_http() {
 
 async fn admit_networks(shop: &Shop) {
     shop.test.apply(&shop.spec(false, "allow = ['203.0.113.0/24']")).await;
-    expect(shop, "", 403).await;
+    assert_eq!(status(shop, "/headers", "").await, 403);
     assert_eq!(status(shop, "/headers", FROM_OFFICE).await, 403);
     assert_eq!(shop.proxy.health(APP).await.unwrap(), 200);
     shop.test.apply(&shop.spec(false, "allow = ['127.0.0.1']")).await;

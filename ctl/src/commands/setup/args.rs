@@ -31,7 +31,7 @@ pub(crate) struct SetupArgs {
     /// Build on this machine, even if it seems unable to build for the hosts
     #[arg(long, conflicts_with = "builder")]
     pub(super) no_builder: bool,
-    /// Close the app's own ports to other hosts, so that clients must use the proxy [default: only for a new app]
+    /// Close the app's own ports to other hosts, so that clients must use the proxy [default: for a new app or a private site]
     #[arg(long)]
     pub(super) close_ports: bool,
     /// Open the ports that setup has closed for the app, and leave them open from now on

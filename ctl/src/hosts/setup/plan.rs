@@ -382,7 +382,8 @@ fn add_proxy(node: &mut Node, own: Option<&AppSpec>, others: &[&AppSpec]) {
     }
 }
 
-/// Plans which ports to close. Any operator can apply a spec, so other apps get only those that root closed for them before.
+/// Plans which ports to close. Those of a private site are closed wherever it is prepared, because a label can bring it there.
+/// Any operator can apply a spec, so the other apps get only those that root closed for them before.
 fn add_closed_ports(nodes: &mut [Node], own: Option<&OwnApp<'_>>, others: &[&AppSpec]) -> Option<Message> {
     let elsewhere = ClosedPorts::from_iter(nodes.iter().flat_map(|node| node.facts.ports.closed.clone()));
     let mut note = None;
@@ -398,9 +399,17 @@ fn add_closed_ports(nodes: &mut [Node], own: Option<&OwnApp<'_>>, others: &[&App
                 wanted.entry(name).or_insert_with(|| ports.clone());
             }
         }
+        for spec in others {
+            let name = spec.name.to_string();
+            if (selects(spec, &node.labels) || node.facts.prepared_apps.contains(&name))
+                && let Some(ports) = ports::of_other_site(spec, wanted.get(&name), host)
+            {
+                wanted.insert(name, ports);
+            }
+        }
         if let Some(own) = own {
             let name = own.spec.name.to_string();
-            if selects(own.spec, &node.labels) || wanted.contains_key(&name) {
+            if ports::is_private(own.spec) || selects(own.spec, &node.labels) || wanted.contains_key(&name) {
                 match ports::choose(own, wanted.get(&name), host) {
                     Ok(ports) => wanted.extend(ports.map(|ports| (name, ports))),
                     Err(why) => note = Some(why),
@@ -690,6 +699,16 @@ mod tests {
             [nothing, starts, nothing, held]
         );
         assert_eq!(steps("", "proxy.ports = [4000]"), [starts, starts, nothing, held]);
+    }
+
+    #[test]
+    fn the_ports_of_a_private_site_are_closed_on_a_host_that_it_does_not_select_yet() {
+        let closes = |proxy: &str| {
+            let (plan, _) = plan_for(&format!("{proxy}\nnodes.labels.role = 'web'"), vec![host(1, "A")]);
+            plan.nodes[0].steps.iter().any(|step| matches!(step, Step::ChangePorts(_)))
+        };
+        assert!(closes("proxy = { ports = [4000], allow = ['10.0.0.0/8'] }"));
+        assert!(!closes("proxy.ports = [4000]"));
     }
 
     #[test]

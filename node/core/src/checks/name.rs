@@ -69,6 +69,7 @@ impl CheckName {
     pub const DERIVED: Self = Self::of(DerivedRelup, "the VM can be upgraded hot");
     pub const SET_UP: Self = Self::of(HostSetup, "the host is set up for the app");
     pub const PROXY: Self = Self::of(Proxy, "the proxy can serve the app");
+    pub const OWN_PORT: Self = Self::of(Proxy, "the own port of a private site is closed");
     pub const PACKAGES: Self = Self::of(Packages, "the host has the packages that the spec lists");
 
     // The steps around the checks. They have no number, and are listed only if they fail.

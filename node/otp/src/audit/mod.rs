@@ -2,7 +2,7 @@
 //! configuration. Evaluating them has no side effects.
 
 pub mod data_files;
-mod ports;
+pub mod ports;
 pub mod report;
 pub mod runtime;
 pub mod sockets;

@@ -10,7 +10,8 @@ const AUDIT_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 116, 74, 1);
 /// The port of the discard service. If it is blocked too, the cause is another firewall.
 const CONTROL_PORT: u16 = 9;
 
-pub(super) fn is_closed(port: u16) -> bool {
+#[must_use]
+pub fn is_closed(port: u16) -> bool {
     let Ok(socket) = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)) else { return false };
     let send = |port| socket.send_to(&[], (AUDIT_ADDRESS, port));
     send(CONTROL_PORT).is_ok() && send(port).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)

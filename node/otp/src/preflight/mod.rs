@@ -11,6 +11,7 @@ pub(crate) mod host;
 pub mod hot;
 mod listen;
 pub(crate) mod overlap;
+pub mod own_port;
 pub mod proxy;
 mod skipped_call;
 pub(crate) mod start;

@@ -46,7 +46,7 @@ scope!(|request| Scope::App(&request.app), for
     CreatePlanRequest, SetFreezeRequest, SetMaintenanceRequest, CompareMigrationsRequest, CheckCertificatesRequest,
     SetSecretRequest, ListSecretsRequest, RemoveSecretRequest,
     FollowLogsRequest, ListErrorsRequest, ListDumpsRequest, ReadDumpRequest, ListPeersRequest, ListSamplesRequest,
-    GetUsageHistoryRequest, ListFailedRequestsRequest,
+    GetUsageHistoryRequest, ListFailedRequestsRequest, CheckSiteAccessRequest, CheckOwnPortsRequest,
 );
 
 scope!(|request| Scope::App(request.logs.as_ref().map_or("", |logs| &logs.app)), for SearchLogsRequest);

@@ -4,6 +4,7 @@ use crate::api::context::{ApiContext, Rpc};
 use crate::api::error::{invalid, refused, unavailable};
 use crate::api::{resolve, view};
 use crate::query::AppQuery;
+use crate::sites::survey::Surveyor;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
@@ -60,6 +61,25 @@ async fn ask_nodes(
         match answer {
             Ok(answer) => replies.answers.push((node_name, answer)),
             Err(error) => replies.unanswered.push(v1::Unanswered { node_name, reason: chain(&error) }),
+        }
+    }
+    Ok(replies)
+}
+
+/// Asks each host that has the app, drained ones included, and waits only briefly for one that does not respond.
+async fn ask_installed(context: &ApiContext, app: &str, query: AppQuery) -> Result<Replies, Status> {
+    let (state, member) = (context.fresh_state().await?, context.member()?);
+    let app = resolve::app(&state, app)?;
+    let surveyor = Surveyor { state: &state, gossip: &member.gossip, hosts: &member.queries };
+    let mut answers = Box::pin(surveyor.ask_all(app, &query)).await;
+    answers.retain(|(node, _)| app.instances.get(node).is_some_and(|instance| !instance.is_empty()));
+    answers.sort_by_cached_key(|(node, _)| view::node_name(&state, *node));
+    let mut replies = Replies::default();
+    for (node, answer) in answers {
+        let node_name = view::node_name(&state, node);
+        match answer {
+            Ok(answer) => replies.answers.push((node_name, answer)),
+            Err(reason) => replies.unanswered.push(v1::Unanswered { node_name, reason }),
         }
     }
     Ok(replies)
@@ -223,5 +243,25 @@ impl v1::audit_service_server::AuditService for AuditApi {
             }
         }
         Ok(Response::new(v1::AuditResponse { hosts, unanswered, ca_key_holders }))
+    }
+
+    async fn check_site_access(
+        &self,
+        request: Request<v1::CheckSiteAccessRequest>,
+    ) -> Rpc<v1::CheckSiteAccessResponse> {
+        self.0.admit(&request, Role::Viewer)?;
+        let replies =
+            ask_installed(&self.0, &request.get_ref().app, AppQuery::SiteAccess(Nothing {})).await?;
+        Ok(Response::new(v1::CheckSiteAccessResponse { unconfirmed: replies.unanswered }))
+    }
+
+    async fn check_own_ports(
+        &self,
+        request: Request<v1::CheckOwnPortsRequest>,
+    ) -> Rpc<v1::CheckOwnPortsResponse> {
+        self.0.admit(&request, Role::Viewer)?;
+        let replies = ask_installed(&self.0, &request.get_ref().app, AppQuery::OwnPorts(Nothing {})).await?;
+        let open = replies.answers.into_iter().filter(|(_, answer)| answer.has_open_port);
+        Ok(Response::new(v1::CheckOwnPortsResponse { open: open.map(|(node, _)| node).collect() }))
     }
 }

@@ -23,8 +23,7 @@ pub(super) async fn play(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>>
     site.checkout.edit(SPEC, "[proxy]", KEYS)?;
     site.checkout.write("door.env", &format!("DOOR={PASSWORD}\n"))?;
     site.run(0, "secrets import door.env").await?;
-    let deployed = site.deploy_version(0, BASE).await?;
-    ensure!(!deployed.contains("own port is open"), "the ports are closed, but: {deployed}");
+    site.deploy_version(0, BASE).await?;
     // A new spec repeats the health checks, and a drain needs their result.
     wait::until("n3 can be drained", PATIENCE, async || site.run(0, "node drain n3").await.map(|_| Some(())))
         .await?;
@@ -35,11 +34,12 @@ pub(super) async fn play(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>>
 
     site.checkout.edit(SPEC, "[environment]", "[environment]\nIP = '0.0.0.0'")?;
     site.run(0, "setup --yes --no-builder --open-ports").await?;
-    let deployed = site.deploy_version(0, BASE).await?;
-    ensure!(deployed.contains("own port is open on n1, n2, n3"), "no warning: {deployed}");
+    let refused = site.deploy_version(1, BASE).await?;
+    ensure!(refused.contains("own port is open"), "refused for another reason: {refused}");
+    site.run(0, "setup --yes --no-builder").await?;
+    site.deploy_version(0, BASE).await?;
 
     site.checkout.write(SPEC, &public)?;
-    site.run(0, "setup --yes --no-builder --close-ports").await?;
     site.deploy_version(0, BASE).await?;
     Ok(Vec::new())
 }
