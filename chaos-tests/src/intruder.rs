@@ -28,7 +28,7 @@ impl Loot {
     pub async fn take(voter: &Ctl) -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;
         let file = directory.path().join("backup");
-        voter.run(&["cluster", "backup", &file.to_string_lossy()]).await?;
+        voter.run(&["cluster", "backup", &file.to_string_lossy(), "--unencrypted"]).await?;
         let backup: serde_json::Value = serde_json::from_slice(&fs::read(file)?)?;
         let field = |name: &str| backup[name].as_str().context("incomplete backup");
         let identity =

@@ -69,7 +69,9 @@ async fn refusals_backups_and_reads_are_recorded_outside_the_events() {
         ctl.expect_refusal(&token).await.unwrap();
     }
     ctl.expect_refusal(&["rollout", "start", &plan]).await.unwrap();
-    ctl.run(&["cluster", "backup", &test.path().join("backup").to_string_lossy()]).await.unwrap();
+    ctl.run(&["cluster", "backup", &test.path().join("backup").to_string_lossy(), "--unencrypted"])
+        .await
+        .unwrap();
     // The fake driver may have no output to return, but the attempt is a read.
     ctl.try_run(&["app", "logs", APP]).await.unwrap();
     assert_eq!(of_people().await, before);

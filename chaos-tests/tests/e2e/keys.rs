@@ -23,7 +23,7 @@ async fn git_never_adds_the_key_of_an_operator() {
     checkout.shell("git rm -q --cached leaked/key.pem").await.unwrap();
     checkout.expect(0, "operator add leaked --role viewer").await.unwrap();
 
-    for command in ["upgrade new-key signing.key", "cluster backup cluster.backup"] {
+    for command in ["upgrade new-key signing.key", "cluster backup cluster.backup --unencrypted"] {
         assert_says(&checkout.expect(0, command).await.unwrap(), &["git does not ignore"]);
     }
 }

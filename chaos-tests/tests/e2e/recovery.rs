@@ -119,9 +119,12 @@ async fn a_cluster_is_restored_from_a_backup_on_a_fresh_host() {
     let cluster = ctl.status().await.unwrap().cluster.cluster_id;
     let file = test.path().join("backup");
     let backup = file.to_string_lossy();
-    ctl.run(&["cluster", "backup", &backup]).await.unwrap();
+    ctl.run(&["cluster", "backup", &backup, "--unencrypted"]).await.unwrap();
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-    assert_says(&ctl.expect_refusal(&["cluster", "backup", &backup]).await.unwrap(), &["already exists"]);
+    assert_says(
+        &ctl.expect_refusal(&["cluster", "backup", &backup, "--unencrypted"]).await.unwrap(),
+        &["already exists"],
+    );
     let output = ctl.expect_refusal(&["cluster", "restore", &backup]).await.unwrap();
     assert_says(&output, &["already belongs to cluster"]);
 
@@ -175,7 +178,7 @@ async fn a_restored_host_installs_its_apps_again() {
     let mut test = TestCluster::formed(1).await;
     let crowd = Crowd::install(&test.cluster, "").await.unwrap();
     let (ctl, backup) = (test.ctl(), test.path().join("backup").to_string_lossy().into_owned());
-    ctl.run(&["cluster", "backup", &backup]).await.unwrap();
+    ctl.run(&["cluster", "backup", &backup, "--unencrypted"]).await.unwrap();
     // The drain returns once the VM has stopped.
     ctl.run(&["node", "drain", "n1", "--force"]).await.unwrap();
     test.cluster.kill_daemon(0).unwrap();

@@ -58,7 +58,7 @@ impl Site {
     async fn lose_and_restore(&mut self) {
         let (ctl, size) = (self.test.ctl(), self.test.cluster.members().len());
         let backup = self.test.path().join("backup").to_string_lossy().into_owned();
-        ctl.run(&["cluster", "backup", &backup]).await.unwrap();
+        ctl.run(&["cluster", "backup", &backup, "--unencrypted"]).await.unwrap();
         self.says(0, "app stop hello", &[]).await;
         wait::until("every VM has stopped", PATIENCE, async || {
             let shown: serde_json::Value = ctl.json(&["app", "show", "hello"]).await?;

@@ -1,8 +1,9 @@
 //! The backup of a whole server. It is taken over ssh as root, because it has keys that the API must never hand out.
 
-use super::backup_encrypt::{NewBackup, PublicKeys};
+use super::backup_encrypt::{CHOOSE_KEY, NewBackup, PublicKeys};
 use super::backup_file::{Contents, MAX_MIB};
 use super::facts::state_directory;
+use super::login_key::LoginKey;
 use super::survey::Survey;
 use crate::connection::Remote;
 use crate::error::Context as _;
@@ -12,10 +13,12 @@ use crate::project::git::Git;
 use relupd_core::{ensure, message};
 use std::path::Path;
 
+/// Without `keys`, the backup is encrypted to the ssh key of the login, unless it `may_be_clear`.
 pub(crate) async fn take(
     remote: &Remote,
     path: &Path,
     keys: PublicKeys,
+    may_be_clear: bool,
     format: OutputFormat,
 ) -> anyhow::Result<Exit> {
     let mut file = NewBackup::create(path, keys)?;
@@ -23,6 +26,10 @@ pub(crate) async fn take(
     let best =
         survey.hosts.iter().max_by_key(|(_, facts)| (facts.is_working_voter(), facts.prepared_apps.len()));
     let (shell, facts) = best.context("none of the hosts is a node of the cluster")?;
+    if !file.is_encrypted() && !may_be_clear {
+        let key = LoginKey::of(&shell.host).await;
+        file.encrypt_to_login(key.map_err(|why| why.context("no backup was taken").with_hint(CHOOSE_KEY))?);
+    }
     let listed = shell
         .relupctl(&["--output=json", "release", "list"], &[])
         .await
@@ -43,6 +50,7 @@ pub(crate) async fn take(
         catalog(&listed)?.into_iter().partition(|release| contents.releases.contains(release));
     let encrypted = file.is_encrypted();
     let protection = file.protection();
+    let login_key = file.login_key().map(|path| path.display().to_string());
     let bytes = file.finish()?;
     Git::warn_unless_ignored(path, format);
     if !missing.is_empty() {
@@ -55,6 +63,7 @@ pub(crate) async fn take(
         "file": path,
         "bytes": bytes,
         "encrypted": encrypted,
+        "login_key": login_key,
         "releases": releases,
         "missing_releases": missing,
     });

@@ -67,7 +67,7 @@ impl PrivateKey {
         match error {
             DecryptError::NoMatchingKeys => message!(
                 "it was not encrypted to the key in {}", self.path.display();
-                hint: "pass the private key of one of the public keys that --encrypt-to named"
+                hint: "pass the private key of one of the public keys that --encrypt-to named, or else the ssh key of the login that took it"
             ),
             DecryptError::UnknownFormat => {
                 message!("it has a newer version of the age format"; hint: "{USE_AGE}")

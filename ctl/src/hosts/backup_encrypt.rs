@@ -1,7 +1,8 @@
-//! Writes the file of a backup, in the age format if the user has named public keys.
+//! Writes the file of a backup, in the age format unless the user has asked for a clear one.
 
 #![expect(deprecated, reason = "users still have ssh and X25519 keys, which are not post-quantum")]
 
+use super::login_key::LoginKey;
 use crate::error::Context as _;
 use crate::files::{self, NewFile};
 use crate::output::human;
@@ -24,6 +25,10 @@ const PASS_PUBLIC_KEY: &str =
 /// The type is named because ssh-keygen's default is ECDSA since OpenSSH 10.7, and age cannot use that.
 const CREATE_SSH_KEY: &str =
     "create a key with `ssh-keygen -t ed25519 -f ~/.ssh/relupd-backup`, and pass its .pub file";
+
+/// The way out if a backup has no key.
+pub(crate) const CHOOSE_KEY: &str = "create a key with `ssh-keygen -t ed25519 -f ~/.ssh/relupd-backup`, and pass \
+    `--encrypt-to ~/.ssh/relupd-backup.pub`; to write the CA's key and all secrets in the clear, pass --unencrypted";
 
 /// One line of a file of public keys.
 pub(super) struct PublicKey {
@@ -136,6 +141,8 @@ fn parse_key(line: &str) -> Result<PublicKey, Message> {
 pub(crate) struct NewBackup {
     file: NewFile,
     keys: PublicKeys,
+    /// The private file of the login's ssh key, if the backup is encrypted to that.
+    login_key: Option<PathBuf>,
     /// The user's private keys may be elsewhere, so the file is also encrypted to this one, to read it back and check
     /// it. It exists only in the memory of this process.
     check_key: (Box<dyn Identity>, Box<dyn Recipient>),
@@ -143,7 +150,17 @@ pub(crate) struct NewBackup {
 
 impl NewBackup {
     pub(crate) fn create(path: &Path, keys: PublicKeys) -> anyhow::Result<Self> {
-        Ok(Self { file: NewFile::create(path)?, check_key: keys.generate_alike(), keys })
+        Ok(Self { file: NewFile::create(path)?, check_key: keys.generate_alike(), keys, login_key: None })
+    }
+
+    /// Call this before anything is written.
+    pub(super) fn encrypt_to_login(&mut self, LoginKey { path, recipient }: LoginKey) {
+        self.keys.0.push(PublicKey { recipient: Box::new(recipient), is_post_quantum: false });
+        self.login_key = Some(path);
+    }
+
+    pub(super) fn login_key(&self) -> Option<&Path> {
+        self.login_key.as_deref()
     }
 
     pub(crate) fn is_encrypted(&self) -> bool {
@@ -152,10 +169,16 @@ impl NewBackup {
 
     /// The end of the line that reports the backup.
     pub(crate) fn protection(&self) -> String {
+        if let Some(path) = &self.login_key {
+            return format!(
+                "encrypted to your ssh key {}, without which nobody can restore it",
+                path.display()
+            );
+        }
         if self.is_encrypted() {
             return format!("encrypted to {}", human::count(self.keys.0.len(), "key"));
         }
-        "keep it secret, or encrypt the next one with --encrypt-to".to_owned()
+        "it is not encrypted, so keep it secret".to_owned()
     }
 
     pub(crate) fn writer(&mut self) -> anyhow::Result<Writer<'_>> {

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use settings::Settings;
 use std::fmt;
 use std::io::{self, IsTerminal as _};
+use std::process::Stdio;
 use std::str::FromStr;
 use tokio::process::Command;
 
@@ -120,6 +121,13 @@ impl Host {
             // As the master of the user's connection, relupctl would cut their other sessions when it exits.
             Some(_) | None => vec!["-oControlMaster=no".to_owned()],
         }
+    }
+
+    /// Logs in once more, without a shared connection, and returns ssh's own account of that. It is empty if ssh cannot run.
+    pub(crate) async fn login_log(&self) -> String {
+        let mut command = self.command(Prompts::Never, &["-v", "-oControlPath=none"]);
+        let output = command.arg("true").stdin(Stdio::null()).output().await;
+        String::from_utf8_lossy_owned(output.map(|output| output.stderr).unwrap_or_default())
     }
 
     /// Whether this process has a connection that further commands share.

@@ -100,9 +100,11 @@ async fn the_hint_for_an_ecdsa_key_names_a_command_that_works() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_without_keys_is_not_encrypted_and_says_so() {
+async fn a_clear_backup_needs_a_flag() {
     let daemon = daemon();
-    expect(&daemon, 0, "cluster backup backup", "--encrypt-to").await;
+    expect(&daemon, 1, "cluster backup backup", "--unencrypted").await;
+    assert!(!daemon.directory().join("backup").exists());
+    expect(&daemon, 0, "cluster backup backup --unencrypted", "is not encrypted").await;
     assert_eq!(fs::read_to_string(daemon.directory().join("backup")).unwrap(), state());
     expect(&daemon, 0, "cluster restore backup --decrypt-with age", "is not encrypted").await;
 }

@@ -89,8 +89,8 @@ async fn a_cluster_is_maintained() {
     snapshot(&daemon, "node_remove_unconfirmed", "node remove web-2").await;
     snapshot(&daemon, "node_remove", "node remove web-2 --yes").await;
     snapshot(&daemon, "cluster_recover", "cluster recover --lost web-2 --lost web-3 --yes").await;
-    snapshot(&daemon, "cluster_backup", "cluster backup relupd.backup").await;
-    snapshot(&daemon, "cluster_backup_exists", "cluster backup relupd.backup").await;
+    snapshot(&daemon, "cluster_backup", "cluster backup relupd.backup --unencrypted").await;
+    snapshot(&daemon, "cluster_backup_exists", "cluster backup relupd.backup --unencrypted").await;
     snapshot(&daemon, "cluster_restore", "cluster restore relupd.backup").await;
     snapshot(&daemon, "cluster_raise_format", "cluster raise-format --yes").await;
 }

@@ -29,7 +29,7 @@ async fn a_daemon_before_the_previous_release_is_refused_with_what_to_install() 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_commands_that_prepare_an_upgrade_reach_a_daemon_of_any_version() {
     let daemon = daemon_of("0.1.0-1");
-    for line in ["cluster status", "cluster backup relupd.backup", "node remove web-3 --yes"] {
+    for line in ["cluster status", "cluster backup relupd.backup --unencrypted", "node remove web-3 --yes"] {
         daemon.run(&Vec::from_iter(line.split(' '))).await.success();
     }
 }

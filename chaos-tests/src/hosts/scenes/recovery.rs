@@ -198,7 +198,7 @@ async fn newest(hosts: &ContainerHosts, left: &[usize]) -> anyhow::Result<usize>
 /// Creates a backup, and keeps it outside the hosts.
 pub(super) async fn make_backup(hosts: &ContainerHosts, index: usize) -> anyhow::Result<PathBuf> {
     let host = &hosts.all()[index];
-    host.run(&["relupctl", "cluster", "backup", BACKUP]).await?;
+    host.run(&["relupctl", "cluster", "backup", BACKUP, "--unencrypted"]).await?;
     let safe = hosts.directory().join("relupd.backup");
     fs::copy(host.path(BACKUP)?, &safe)?;
     host.run(&["rm", BACKUP]).await?;

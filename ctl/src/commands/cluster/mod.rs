@@ -10,7 +10,7 @@ use crate::error::exit::{Exit, ServerError};
 use crate::error::suggestions::{self, elsewhere, here};
 use crate::files;
 use crate::hosts::backup_decrypt::PrivateKey;
-use crate::hosts::backup_encrypt::{NewBackup, PublicKeys};
+use crate::hosts::backup_encrypt::{CHOOSE_KEY, NewBackup, PublicKeys};
 use crate::output::{human, with_hints};
 use crate::project::git::Git;
 use crate::prompt::confirm::confirmed;
@@ -96,18 +96,21 @@ pub(crate) enum Command {
     /// Back up this node and the cluster state to a file
     ///
     /// A backup lets you restore the cluster if every host is lost. Take one after each change to nodes, operators,
-    /// apps or secrets. Encrypt it: anyone who can read it can impersonate the cluster. On your own
+    /// apps or secrets. Anyone who can read it can impersonate the cluster, so it is encrypted. On your own
     /// machine, this logs in to a host as root and includes its releases; restore that with `relupctl setup --restore FILE HOST`.
-    /// On a host, it does not include releases.
+    /// On a host, it does not include releases, and needs --encrypt-to.
     #[command(
         after_long_help = "Example:\n  relupctl cluster backup relupd.backup --encrypt-to ~/.ssh/relupd-backup.pub"
     )]
     Backup {
         /// File to write; must not exist
         file: PathBuf,
-        /// Encrypt the backup to the public ssh or age keys in this file; can be repeated
+        /// Encrypt the backup to the public ssh or age keys in this file; can be repeated [default: the ssh key of your login]
         #[arg(long, value_name = "KEY_FILE")]
         encrypt_to: Vec<PathBuf>,
+        /// Write the backup in the clear, with the CA's key and all secrets
+        #[arg(long, conflicts_with = "encrypt_to")]
+        unencrypted: bool,
     },
     /// Restore the cluster from a backup after losing every host
     ///
@@ -177,11 +180,18 @@ pub(crate) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit>
         Command::Backup { encrypt_to, .. } => PublicKeys::read(encrypt_to)?,
         _ => PublicKeys::default(),
     };
-    if let Command::Backup { file, .. } = &command
+    if let Command::Backup { file, unencrypted, .. } = &command
         && let Target::Remote(remote) = scope.target().await?
         && !remote.ssh.is_empty()
     {
-        return crate::hosts::backup::take(&remote, file, keys, scope.global.output).await;
+        return crate::hosts::backup::take(&remote, file, keys, *unencrypted, scope.global.output).await;
+    }
+    if let Command::Backup { encrypt_to, unencrypted: false, .. } = &command {
+        ensure!(
+            !encrypt_to.is_empty(),
+            "no backup was taken: without an ssh login, there is no key to encrypt it to";
+            hint: "{CHOOSE_KEY}"
+        );
     }
     let session = match command {
         Command::Upgrade(_) | Command::Backup { .. } | Command::Status { .. } => {
