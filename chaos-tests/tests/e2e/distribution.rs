@@ -62,7 +62,7 @@ async fn erlang_nodes_stay_one_cluster_through_rollouts_and_renewals_and_reject_
     assert!(TcpStream::connect(("127.0.0.9", port)).is_err(), "it listens on other addresses");
     assert_eq!(let_in(&peer_list, &peer_list, &addresses).await.unwrap(), 3, "a member is accepted");
 
-    choir.ctl.run(&["node", "remove", "n3", "--yes"]).await.unwrap();
+    choir.ctl.run(&["node", "remove", "n3", "--yes", "--force"]).await.unwrap();
     choir.nodes.pop();
     choir.in_tune().await.unwrap();
     for how in [Path::new("plain"), Path::new("anonymous"), &peer_list] {
@@ -245,7 +245,7 @@ async fn remaining_nodes_stay_connected(rounds: u8) {
             test.cluster.kill_daemon(2).unwrap();
         }
         until("n1", &format!("lists:member(crowd@{name}, nodes()).")).await;
-        ctl.run(&["node", "remove", &name, "--yes"]).await.unwrap();
+        ctl.run(&["node", "remove", &name, "--yes", "--force"]).await.unwrap();
         for node in ["n1", "n2"] {
             until(node, "length(nodes()) == 2.").await;
         }

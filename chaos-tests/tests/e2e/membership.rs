@@ -132,7 +132,7 @@ async fn wait_until_connected(test: &TestCluster) {
 async fn a_removed_node_reports_its_removal_and_keeps_its_app() {
     let mut test = TestCluster::installed(3, &["0.1.0"]).await;
     let (_, app) = test.cluster.apps().remove(2);
-    test.ctl().run(&["node", "remove", "n3", "--yes"]).await.unwrap();
+    test.ctl().run(&["node", "remove", "n3", "--yes", "--force"]).await.unwrap();
     let removed = test.cluster.ctl(2);
     for _ in 0..2 {
         wait::until("the node knows that it was removed", PATIENCE, async || {
@@ -154,11 +154,24 @@ async fn a_removed_node_reports_its_removal_and_keeps_its_app() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_responds_is_drained_before_it_is_removed() {
+    let test = TestCluster::installed(2, &["0.1.0"]).await;
+    test.wait_until_app_is_healthy(APP).await;
+    let (ctl, apps) = (test.ctl(), test.cluster.apps());
+    let before = AppSnapshot::take(apps[1].1).await.unwrap();
+    let removed = ctl.run(&["node", "remove", "n2", "--yes"]).await.unwrap();
+    assert_says(&removed.stderr, &["draining n2"]);
+    assert!(!before.process.is_alive() && AppSnapshot::take(apps[1].1).await.is_err());
+    assert_eq!(ctl.status().await.unwrap().cluster.nodes.len(), 1);
+    AppSnapshot::take(apps[0].1).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_removed_node_that_joins_again_takes_over_its_running_vm() {
     let mut test = TestCluster::installed(2, &["0.1.0", "0.2.0"]).await;
     let (ctl, (_, app)) = (test.ctl(), test.cluster.apps().remove(1));
     let old = AppSnapshot::take(app).await.unwrap();
-    ctl.run(&["node", "remove", "n2", "--yes"]).await.unwrap();
+    ctl.run(&["node", "remove", "n2", "--yes", "--force"]).await.unwrap();
     let rolled = ctl.roll(APP, "0.2.0").await.unwrap();
     assert_eq!(rolled.summary.phase, "completed", "{}", rolled.summary.reason);
 

@@ -237,7 +237,10 @@ impl Command {
             Self::Shortcut(_) => None,
             // Apps can take arbitrarily long to stop and to start.
             Self::Node(
-                node::Command::Drain(_) | node::Command::Undrain { .. } | node::Command::Reboot(_),
+                node::Command::Drain(_)
+                | node::Command::Undrain { .. }
+                | node::Command::Reboot(_)
+                | node::Command::Remove(_),
             ) => None,
             // The user may take any time to confirm.
             Self::App(app::Command::Daemon(app::DaemonCommand::Stop { .. })) => None,
@@ -255,8 +258,8 @@ impl Command {
             // ssh and sudo may ask the user, and a backup can be large.
             Self::Operator(operator::Command::Invite(_) | operator::Command::Accept { .. })
             | Self::Cluster(cluster::Command::Backup { .. }) => None,
-            // The private key may have a passphrase.
-            Self::Cluster(cluster::Command::Restore { decrypt_with: Some(_), .. }) => None,
+            // The private key may have a passphrase, and the user chooses the operators.
+            Self::Cluster(cluster::Command::Restore { .. }) => None,
             // The user may have to look up the password first.
             Self::App(app::Command::Daemon(app::DaemonCommand::Secret(_))) => None,
             // Joining includes the transfer of the cluster state.

@@ -1,9 +1,16 @@
 //! `relupctl node remove`.
 
-use crate::connection::{Session, answer};
+use super::drain::wait_until_drained;
+use crate::connection::{Session, answer, present};
+use crate::error::Context as _;
+use crate::error::exit::ServerError;
 use crate::prompt::confirm::{confirm_quorum_loss, confirmed};
-use relupd_core::ensure;
+use crate::scope::time_limit;
+use relupd_core::{ensure, message};
 use relupd_proto::api::v1;
+
+/// The daemon's error code for a node that responds and still runs apps.
+const RUNS_APPS: &str = "runs-apps";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RemoveArgs {
@@ -12,7 +19,7 @@ pub(crate) struct RemoveArgs {
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Remove the node even if the cluster would lose its quorum
+    /// Remove the node without draining it, and even if the cluster would lose its quorum
     #[arg(long)]
     force: bool,
 }
@@ -23,12 +30,48 @@ pub(crate) async fn remove(
 ) -> anyhow::Result<()> {
     let question = format!("Permanently remove node {node}? This cannot be undone. [y/N] ");
     ensure!(yes || confirmed(&question)?, "cancelled; nothing was removed");
-    let removed = confirm_quorum_loss(!yes, &format!("Remove {node}"), async |agreed| {
-        let request = v1::RemoveNodeRequest { node: node.clone(), force: force || agreed };
-        answer(session.cluster().remove_node(request).await)
-    })
-    .await?;
+    let request = |may_cost_quorum| v1::RemoveNodeRequest {
+        node: node.clone(),
+        force: may_cost_quorum,
+        keep_apps: force,
+    };
+    // The daemon asks for a drain last, so no node is drained for a removal that it would refuse anyway.
+    let what = format!("Remove {node}");
+    let first_try = confirm_quorum_loss(!yes, &what, async |agreed| {
+        let removed: Result<_, ServerError> =
+            answer(session.cluster().remove_node(request(force || agreed)).await);
+        match removed {
+            Err(error) if error.has_code(RUNS_APPS) => Ok((None, agreed)),
+            removed => removed.map(|removed| (Some(removed), agreed)),
+        }
+    });
+    let removed = match time_limit::within(session.timeout.unwrap_or(time_limit::DEFAULT), first_try).await? {
+        (Some(removed), _) => removed,
+        (None, agreed) => {
+            drain(&node, session).await.with_context(|| {
+                message!("{node} was not removed"; hint: "to remove it and leave its apps running, pass --force")
+            })?;
+            time_limit::call(session, session.cluster().remove_node(request(agreed))).await?
+        }
+    };
     session.format.print(&removed, |removed| {
         format!("{} ({}) removed and its certificates revoked", removed.name, removed.node_id)
     })
+}
+
+/// Stops the node's apps. The daemon refuses if that takes a site down.
+async fn drain(node: &str, session: &Session) -> anyhow::Result<()> {
+    session.format.note(format!("draining {node} first, because its apps would keep running"));
+    let request = v1::GetNodeRequest { node: node.to_owned() };
+    let mut found = present(time_limit::call(session, session.nodes().get_node(request)).await?.node)?;
+    if found.drain.as_ref().is_none_or(|drain| drain.keeps_apps) {
+        // The removal's own check of the quorum has passed. That of a drain is for a node that comes back.
+        let request = v1::DrainNodeRequest { node: node.to_owned(), force: true, ..Default::default() };
+        found = present(time_limit::call(session, session.nodes().drain_node(request)).await?.node)?;
+    }
+    let drained = wait_until_drained(found, session).await?;
+    for hook in drained.drain.iter().flat_map(|drain| &drain.failed_hooks) {
+        session.format.note(format!("note: {hook}"));
+    }
+    Ok(())
 }

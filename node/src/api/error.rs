@@ -44,6 +44,11 @@ pub(crate) fn costs_quorum(message: impl Into<Message>) -> Status {
     status(Code::FailedPrecondition, "costs-quorum", message)
 }
 
+/// The node would keep running its apps after its removal, so the caller has to drain it first.
+pub(crate) fn runs_apps(message: impl Into<Message>) -> Status {
+    status(Code::FailedPrecondition, "runs-apps", message)
+}
+
 /// The same request may succeed later.
 pub(crate) fn unavailable(message: impl Into<Message>) -> Status {
     status(Code::Unavailable, "unavailable", message)

@@ -196,7 +196,7 @@ async fn unauthorized(hosts: &ContainerHosts, mut choir: Choir) -> anyhow::Resul
     let (own, revoked) = (leaving.path("/opt/choir/versions/.roster")?, hosts.directory().join("revoked"));
     ensure!(let_in(&own, &own, &doors).await? == 2, "a member does not get in once on each host");
     fs::copy(own, &revoked)?;
-    choir.ctl.run(&["node", "remove", leaving.name(), "--yes"]).await?;
+    choir.ctl.run(&["node", "remove", leaving.name(), "--yes", "--force"]).await?;
     choir.nodes.pop();
     choir.in_tune().await?;
     let (foreign, mut got_in) = (staying[0].path("/opt/radio/versions/.roster")?, 0);

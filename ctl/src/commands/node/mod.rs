@@ -85,7 +85,7 @@ pub(crate) enum Command {
     /// Permanently remove a node from the cluster
     ///
     /// Use this for a host that is lost or no longer needed. Its certificates are revoked and its ID is never reused,
-    /// but the machine can rejoin as a new node. Its apps keep running and are no longer upgraded.
+    /// but the machine can rejoin as a new node. A host that responds is drained first, so that its apps stop.
     #[command(after_long_help = "Example:\n  relupctl node remove web-2")]
     Remove(remove::RemoveArgs),
 }

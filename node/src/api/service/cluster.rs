@@ -2,12 +2,13 @@
 
 use crate::api::context::{ApiContext, Rpc};
 use crate::api::control::ControlError;
-use crate::api::error::{costs_quorum, invalid, refused};
+use crate::api::error::{costs_quorum, invalid, refused, runs_apps};
 use crate::api::view::cluster::StatusInput;
 use crate::api::{resolve, view};
 use crate::cluster::signer::CertificateSigner;
 use crate::cluster::unix_ms;
 use jiff::{SignedDuration, Timestamp};
+use relupd_core::driver::Running;
 use relupd_core::format::Format;
 use relupd_core::ids::TokenId;
 use relupd_core::state::ClusterState;
@@ -137,6 +138,18 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
             {
                 return Err(costs_quorum(reason));
             }
+            // A cluster that waits for the raise of its format cannot drain, and the last node cannot be removed.
+            let can_drain = state.is_live() && state.present_nodes().count() > 1;
+            if !request.keep_apps
+                && can_drain
+                && !self.0.observed().is_silent(node.id)
+                && has_running_app(state, node)
+            {
+                return Err(runs_apps(message!(
+                    "{} still runs apps, which would keep their secrets and get no more deploys", node.name;
+                    hint: "run `relupctl node drain {}` first", node.name
+                )));
+            }
             Ok(Command::RemoveNode { node: node.id, unavailable: Some(state.unavailable()) })
         };
         self.0.propose_checked(actor, checked).await?;
@@ -251,4 +264,12 @@ fn token_ttl(requested: Option<prost_types::Duration>) -> Result<Duration, Statu
         return Err(invalid("ttl: must be greater than zero and at most 7 days"));
     }
     Ok(ttl)
+}
+
+/// An instance that has not reported yet may be running.
+fn has_running_app(state: &ClusterState, node: &NodeRecord) -> bool {
+    let mut instances = state.apps.values().filter_map(|app| app.instances.get(&node.id));
+    instances.any(|instance| {
+        !instance.is_empty() && instance.observed.as_ref().is_none_or(|seen| seen.running != Running::Down)
+    })
 }

@@ -110,7 +110,7 @@ pub(super) async fn trust(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>
         async || anyhow::Ok(ask_with(site, 1, 0, removed["issued"].as_str(), &[]).await?.contains("served"));
     ensure!(is_served().await?, "the renewed certificate is refused");
     let (mut socket, _) = Box::pin(websockets::open(&Client::new(site.address(2), None))).await?;
-    site.run(0, "node remove n3 --yes").await?;
+    site.run(0, "node remove n3 --yes --force").await?;
     let event = timeout(PATIENCE, socket.next()).await.context("the removed node keeps a connection")?;
     ensure!(!matches!(event, Some(Ok(_))), "got {event:?} instead of the end of the connection");
     wait::until("the removed node's certificate is refused", PATIENCE, async || {
@@ -129,7 +129,7 @@ pub(super) async fn removed_leader(site: &DeployedSite<'_>) -> anyhow::Result<Ve
     let name = name.context("the cluster has no leader")?;
     let leader =
         site.hosts.all().iter().position(|host| host.name() == name).context("the leader has no host")?;
-    site.run(0, &format!("node remove {name} --yes")).await?;
+    site.run(0, &format!("node remove {name} --yes --force")).await?;
     for _ in 0..15 {
         ensure!(site.get(leader, "/host").await? == name, "{name} forwards its requests");
         sleep(Duration::from_secs(1)).await;
