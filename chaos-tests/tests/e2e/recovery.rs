@@ -174,6 +174,26 @@ async fn a_cluster_is_restored_from_an_encrypted_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restore_keeps_only_the_chosen_operators() {
+    let mut test = TestCluster::formed(1).await;
+    let (ctl, backup) = (test.ctl(), test.path().join("backup").to_string_lossy().into_owned());
+    for name in ["ada", "mallory"] {
+        ctl.add_admin(name, test.path()).await.unwrap();
+    }
+    ctl.run(&["cluster", "backup", &backup, "--unencrypted"]).await.unwrap();
+    test.cluster.kill_daemon(0).unwrap();
+    fs::remove_dir_all(test.cluster.members()[0].state_dir()).unwrap();
+    test.cluster.start_daemon(0).await.unwrap();
+
+    let refusal = ctl.expect_refusal(&["cluster", "restore", &backup]).await.unwrap();
+    assert_says(&refusal, &["--keep-operators ada,mallory"]);
+    ctl.run(&["cluster", "restore", &backup, "--keep-operators", "ada"]).await.unwrap();
+    wait_until_it_leads(&ctl).await;
+    let listed = ctl.run(&["operator", "list"]).await.unwrap().stdout;
+    assert!(listed.contains("ada") && !listed.contains("mallory"), "{listed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restored_host_installs_its_apps_again() {
     let mut test = TestCluster::formed(1).await;
     let crowd = Crowd::install(&test.cluster, "").await.unwrap();

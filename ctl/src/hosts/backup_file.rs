@@ -179,21 +179,26 @@ impl Contents {
     }
 
     pub(crate) fn state(&self) -> anyhow::Result<ClusterState> {
-        #[derive(serde::Deserialize)]
-        struct Backup {
-            state: String,
-        }
-        let damaged = || message!("its state is damaged"; hint: "use another copy");
-        let backup: Backup = serde_json::from_slice(&self.state).with_context(damaged)?;
-        let state = BASE64.decode(backup.state.as_bytes()).with_context(damaged)?;
-        let (format, _) = Format::split_from(&state).with_context(damaged)?;
-        ensure!(
-            format <= Format::NEWEST,
-            "it has format {format}, so this relupctl may not be able to read its specs";
-            hint: "install a newer relupctl"
-        );
-        ClusterState::decode(&state, Format::NEWEST).with_context(damaged)
+        state_in(&self.state)
     }
+}
+
+/// The cluster's state in the backup that a daemon has written.
+pub(crate) fn state_in(backup: &[u8]) -> anyhow::Result<ClusterState> {
+    #[derive(serde::Deserialize)]
+    struct Backup {
+        state: String,
+    }
+    let damaged = || message!("its state is damaged"; hint: "use another copy");
+    let backup: Backup = serde_json::from_slice(backup).with_context(damaged)?;
+    let state = BASE64.decode(backup.state.as_bytes()).with_context(damaged)?;
+    let (format, _) = Format::split_from(&state).with_context(damaged)?;
+    ensure!(
+        format <= Format::NEWEST,
+        "it has format {format}, so this relupctl may not be able to read its specs";
+        hint: "install a newer relupctl"
+    );
+    ClusterState::decode(&state, Format::NEWEST).with_context(damaged)
 }
 
 fn text(entry: impl Read) -> io::Result<String> {

@@ -12,6 +12,7 @@ pub(crate) mod daemon;
 pub(crate) mod drain;
 pub(crate) mod facts;
 pub(crate) mod failure;
+pub(crate) mod kept_operators;
 mod login_key;
 pub(crate) mod lost;
 pub(crate) mod package;

@@ -94,8 +94,14 @@ pub trait ControlPlane: Send + Sync + 'static {
     async fn backup(&self) -> Result<Bytes, ControlError>;
 
     /// Restores a backup on a host that is not in a cluster. The host becomes the backed-up node, and the only node of
-    /// its cluster. The daemon restarts after this returns.
-    async fn restore(&self, actor: Actor, backup: &[u8]) -> Result<ClusterId, ControlError>;
+    /// its cluster. The daemon restarts after this returns. Of the backup's operators, only `kept_operators` keep their
+    /// access; `None` is refused if it has any.
+    async fn restore(
+        &self,
+        actor: Actor,
+        backup: &[u8],
+        kept_operators: Option<Vec<String>>,
+    ) -> Result<ClusterId, ControlError>;
 }
 
 #[derive(Debug, thiserror::Error, miette::Diagnostic)]

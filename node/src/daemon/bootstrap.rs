@@ -109,8 +109,13 @@ impl DaemonContext {
     }
 
     /// Writes a backup's identity and state to disk, and declares all other nodes lost. The daemon must restart to
-    /// continue as that member.
-    pub(crate) fn restore(&self, from: &Restorable, actor: Actor) -> Result<(), AnyError> {
+    /// continue as that member, and revokes the `revoked` operators before it accepts a request.
+    pub(crate) fn restore(
+        &self,
+        from: &Restorable,
+        revoked: Vec<String>,
+        actor: Actor,
+    ) -> Result<(), AnyError> {
         let path = state_file(&self.settings);
         let (cluster, node) = (from.identity.cluster, from.identity.node);
         let unwritten = |error: StorageError| Message::of(&error).context("cannot write the state file");
@@ -120,7 +125,7 @@ impl DaemonContext {
         let owner = Owner { cluster, node, raft: from.raft };
         drop(Storage::bootstrap(&path, owner, from.state.encode()).map_err(unwritten)?);
         let lost = from.state.present_nodes().map(|other| other.id).filter(|other| *other != node).collect();
-        recovery::request(&self.settings.state_dir, &RecoveryRequest { cluster, lost, actor })?;
+        recovery::request(&self.settings.state_dir, &RecoveryRequest { cluster, lost, revoked, actor })?;
         Ok(self.directory.take_over(&from.identity)?)
     }
 

@@ -139,7 +139,8 @@ impl ControlPlane for Control {
         })
         .map_err(ControlError::Invalid)?;
         let names = recovery::names(state.present_nodes().filter(|node| lost.contains(&node.id)));
-        let request = RecoveryRequest { cluster: state.cluster, lost: lost.clone(), actor };
+        let request =
+            RecoveryRequest { cluster: state.cluster, lost: lost.clone(), revoked: Vec::new(), actor };
         let daemon = &self.enrollment.daemon;
         recovery::request(&daemon.settings.state_dir, &request)
             .map_err(|error| ControlError::internal("save the recovery request", error))?;
@@ -172,8 +173,13 @@ impl ControlPlane for Control {
         Ok(Backup::of(me.raft_id, identity, &state, wall()).to_bytes().into())
     }
 
-    async fn restore(&self, actor: Actor, backup: &[u8]) -> Result<ClusterId, ControlError> {
-        self.enrollment.restore(actor, backup).await
+    async fn restore(
+        &self,
+        actor: Actor,
+        backup: &[u8],
+        kept_operators: Option<Vec<String>>,
+    ) -> Result<ClusterId, ControlError> {
+        self.enrollment.restore(actor, backup, kept_operators).await
     }
 }
 
@@ -234,7 +240,12 @@ impl Enrollment {
     }
 
     /// Restores a backup's identity and state, then restarts the daemon.
-    async fn restore(&self, actor: Actor, backup: &[u8]) -> Result<ClusterId, ControlError> {
+    async fn restore(
+        &self,
+        actor: Actor,
+        backup: &[u8],
+        kept_operators: Option<Vec<String>>,
+    ) -> Result<ClusterId, ControlError> {
         let _turn = self.turn().await;
         self.refuse_member()?;
         let daemon = &self.daemon;
@@ -242,8 +253,11 @@ impl Enrollment {
             .map_err(ControlError::Invalid)?;
         recovery::check_key(&from.state, from.identity.node, &BTreeSet::new())
             .map_err(ControlError::Invalid)?;
+        let revoked = from.operators_except(kept_operators.as_deref()).map_err(ControlError::Invalid)?;
         from.forget_hosts(&actor)?;
-        daemon.restore(&from, actor).map_err(|error| ControlError::internal("restore the backup", error))?;
+        daemon
+            .restore(&from, revoked, actor)
+            .map_err(|error| ControlError::internal("restore the backup", error))?;
         tracing::warn!(cluster = %from.identity.cluster, "restored from a backup; restarting");
         daemon.restart.cancel();
         Ok(from.identity.cluster)

@@ -36,6 +36,9 @@ pub(crate) struct RecoveryRequest {
     pub(crate) cluster: ClusterId,
     /// Permanently lost nodes. They are removed, which revokes their certificates.
     pub(crate) lost: BTreeSet<NodeId>,
+    /// The operators of a backup that are not to be kept.
+    #[serde(default)]
+    pub(crate) revoked: Vec<String>,
     pub(crate) actor: Actor,
 }
 
@@ -152,6 +155,9 @@ pub enum RecoverError {
     #[error("cannot raise the format of the recovered state")]
     #[diagnostic(forward(0))]
     Raise(#[source] MachineError),
+    #[error("cannot revoke an operator of the backup")]
+    #[diagnostic(forward(0))]
+    Revoke(#[source] MachineError),
 }
 
 /// Saves the request until the next start.
@@ -169,6 +175,10 @@ pub(crate) fn carry_out(settings: &Settings, cluster: ClusterId, me: NodeId) -> 
     let mut recovery = Recovery::read(&state_file(settings), cluster, me, machine)?;
     remove_lost(recovery.machine(), &request)?;
     raise_old_format(recovery.machine(), settings, me, &request.actor).map_err(RecoverError::Raise)?;
+    for name in &request.revoked {
+        let revoke = Command::RevokeOperator { name: name.clone() };
+        apply(recovery.machine(), &request.actor, revoke).map_err(RecoverError::Revoke)?;
+    }
     let state = recovery.machine().view();
     recovery.finish(state.present_nodes().map(|node| node.raft_id))?;
     let lost = state.nodes.values().filter(|node| request.lost.contains(&node.id)).map(Arc::as_ref);
@@ -247,6 +257,17 @@ pub(crate) struct Restorable {
 }
 
 impl Restorable {
+    /// The operators to revoke. One that was revoked after the backup would regain access, so the caller has to choose.
+    pub(crate) fn operators_except(&self, kept: Option<&[String]>) -> Result<Vec<String>, Message> {
+        let all = &self.state.authority.operators;
+        ensure!(
+            kept.is_some() || all.is_empty(),
+            "the backup has operators, some of whom may have been revoked since";
+            hint: "run the relupctl of this host, which asks whom to keep"
+        );
+        Ok(all.keys().filter(|name| !kept.unwrap_or_default().contains(name)).cloned().collect())
+    }
+
     /// Drops from the state what was true only of the lost hosts.
     pub(crate) fn forget_hosts(&mut self, actor: &Actor) -> Result<(), Rejection> {
         self.state.restore(self.identity.node, new_command_id(), actor, wall())

@@ -131,7 +131,7 @@ async fn lost_cluster(
     let host = &hosts.all()[first];
     host.copy(&safe, BACKUP)?;
     wait::until("the cluster is restored", PATIENCE, async || {
-        host.run(&["relupctl", "cluster", "restore", BACKUP]).await.map(Some)
+        host.run(&["relupctl", "cluster", "restore", BACKUP, "--keep-operators", "all"]).await.map(Some)
     })
     .await?;
     let ctl = hosts.ctl(first)?;

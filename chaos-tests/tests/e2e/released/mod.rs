@@ -75,7 +75,7 @@ async fn restore_with(disks: &mut Disks, arguments: &[&str]) {
     fs::remove_dir_all(disks.node(1).join("state")).unwrap();
     disks.start(1);
     let ctl = disks.ctl();
-    run_when_ready(&ctl, &[&["cluster", "restore"], arguments].concat()).await;
+    run_when_ready(&ctl, &[&["cluster", "restore", "--keep-operators", "all"], arguments].concat()).await;
     let leads = async || Ok((!ctl.status().await?.cluster.leader.is_empty()).then_some(()));
     wait::until("the node leads", PATIENCE, leads).await.unwrap();
     wait_until_live(&ctl).await;

@@ -11,6 +11,7 @@ use crate::error::suggestions::{self, elsewhere, here};
 use crate::files;
 use crate::hosts::backup_decrypt::PrivateKey;
 use crate::hosts::backup_encrypt::{CHOOSE_KEY, NewBackup, PublicKeys};
+use crate::hosts::{backup_file, kept_operators};
 use crate::output::{human, with_hints};
 use crate::project::git::Git;
 use crate::prompt::confirm::confirmed;
@@ -125,6 +126,9 @@ pub(crate) enum Command {
         /// Private ssh or age key that decrypts the file
         #[arg(long, value_name = "KEY_FILE")]
         decrypt_with: Option<PathBuf>,
+        /// The backup's operators to keep, or all or none, instead of asking for each; the others are revoked
+        #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+        keep_operators: Vec<String>,
     },
     /// Upgrade relupd on every host, leader last
     ///
@@ -215,7 +219,9 @@ pub(crate) async fn run(command: Command, scope: &Scope) -> anyhow::Result<Exit>
         Command::Status { digest } => status(&session, digest).await?,
         Command::Recover { lost, yes } => recover(&session, lost, yes).await?,
         Command::Backup { file, .. } => backup(&session, &file, keys).await?,
-        Command::Restore { file, decrypt_with } => restore(&session, &file, decrypt_with.as_deref()).await?,
+        Command::Restore { file, decrypt_with, keep_operators } => {
+            restore(&session, &file, decrypt_with.as_deref(), &keep_operators).await?
+        }
         Command::RaiseFormat { yes } => raise_format(&session, yes).await?,
     }
     Ok(Exit::Done)
@@ -307,7 +313,7 @@ async fn backup(session: &Session, path: &Path, keys: PublicKeys) -> anyhow::Res
     })
 }
 
-async fn restore(session: &Session, path: &Path, key: Option<&Path>) -> anyhow::Result<()> {
+async fn restore(session: &Session, path: &Path, key: Option<&Path>, kept: &[String]) -> anyhow::Result<()> {
     const GZIP: [u8; 2] = [0x1f, 0x8b];
     let mut backup = files::read(path, MAX_BACKUP_MIB)?;
     let key = PrivateKey::for_backup(path, &backup, key, session.format).await?;
@@ -322,7 +328,13 @@ async fn restore(session: &Session, path: &Path, key: Option<&Path>) -> anyhow::
         "{} is the backup of a whole server", path.display();
         hint: "{}", elsewhere("run `relupctl setup --restore FILE HOST` on your own machine")
     );
-    let request = v1::RestoreClusterRequest { backup };
+    let mut operators = None;
+    // The daemon explains a backup that cannot be read.
+    if let Ok(state) = backup_file::state_in(&backup) {
+        let names = kept_operators::choose(&state, kept, io::stdin().is_terminal(), session.format).await?;
+        operators = Some(v1::KeptOperators { names });
+    }
+    let request = v1::RestoreClusterRequest { backup, operators };
     let call = async { anyhow::Ok(answer_to_joining(session.cluster().restore_cluster(request).await)?) };
     let restored = time_limit::within(session.timeout.unwrap_or(time_limit::DEFAULT), call).await?;
     session.format.print(&restored, |restored| {

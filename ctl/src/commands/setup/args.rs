@@ -46,6 +46,9 @@ pub(crate) struct SetupArgs {
     /// Private ssh or age key that decrypts the file of --restore
     #[arg(long, value_name = "KEY_FILE", requires = "restore")]
     pub(super) decrypt_with: Option<PathBuf>,
+    /// With --restore, the backup's operators to keep, or all or none, instead of asking for each
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "restore")]
+    pub(super) keep_operators: Vec<String>,
     /// Node or host that is permanently lost, and that a new host or --restore replaces; can be repeated
     #[arg(long, value_name = "NODE")]
     pub(super) lost: Vec<String>,

@@ -66,6 +66,7 @@ async fn set_up(args: &SetupArgs, scope: &Scope, unshown: &mut Vec<Failure>) -> 
             hosts: &args.hosts,
             package: args.package.as_deref(),
             lost: &args.lost,
+            keep_operators: &args.keep_operators,
             is_confirmed: args.yes,
         };
         restore.run(&mut access, format).await?;

@@ -1,5 +1,5 @@
 #!/bin/sh
-# restore.sh STATE_DIR: restores the output of backup.sh, on stdin, to a running daemon that is in no cluster.
+# restore.sh STATE_DIR [--keep-operators=NAMES]: restores the output of backup.sh, on stdin, to a running daemon that is in no cluster.
 umask 077
 work=$(mktemp -d -p /var/tmp)
 trap 'rm -rf "$work"' EXIT
@@ -12,4 +12,4 @@ for kept in apps/*.env ports tunnel-keys upgrade-keys; do
     [ ! -e "$kept" ] || cp -a --parents "$kept" /etc/relupd
 done
 sync --file-system "$1" /etc/relupd
-relupctl --socket /run/relupd/relupd.sock cluster restore "$work/state"
+relupctl --socket /run/relupd/relupd.sock cluster restore "$work/state" ${2:+"$2"}

@@ -8,7 +8,7 @@ use crate::hosts::lost::is_named;
 use crate::hosts::package::Package;
 use crate::hosts::shell::Shell;
 use crate::hosts::survey::Survey;
-use crate::hosts::{daemon, proxy};
+use crate::hosts::{daemon, kept_operators, proxy};
 use crate::output::OutputFormat;
 use crate::prompt::confirm::agrees;
 use crate::ssh::{Destination, Host};
@@ -26,6 +26,7 @@ pub(crate) struct Restore<'a> {
     pub(crate) hosts: &'a [Host],
     pub(crate) package: Option<&'a Path>,
     pub(crate) lost: &'a [String],
+    pub(crate) keep_operators: &'a [String],
     pub(crate) is_confirmed: bool,
 }
 
@@ -65,6 +66,8 @@ impl Restore<'_> {
         let given = self.package.map(Package::read).transpose()?;
         let package =
             facts.package.is_none().then(|| Package::choose(given, &facts.architecture)).transpose()?;
+        // Without --yes, setup has a terminal.
+        let kept = kept_operators::choose(&state, self.keep_operators, !self.is_confirmed, format).await?;
         let question = format!(
             "Restore cluster {} on {host}? Its earlier hosts must never return. [y/N] ",
             backup.cluster
@@ -79,16 +82,22 @@ impl Restore<'_> {
         daemon::start(shell, &configuration).await?;
         let size = archive.size()?;
         let script = include_str!("../scripts/restore.sh");
-        let restored =
-            shell.upload(script, &[&state_directory(&configuration)], archive.reader()?, size).await;
+        let directory = state_directory(&configuration);
+        let choice =
+            format!("--keep-operators={}", if kept.is_empty() { "none".to_owned() } else { kept.join(",") });
+        let mut arguments: Vec<&str> = vec![&*directory];
+        if !state.authority.operators.is_empty() {
+            arguments.push(&choice);
+        }
+        let restored = shell.upload(script, &arguments, archive.reader()?, size).await;
         restored.with_context(|| format!("cannot restore the backup on {host}"))?;
         access.keep_only(host)?;
         let address = facts::configured(&configuration, "", &facts.addresses)?.listen;
         daemon::wait_until_known_at(shell, address).await?;
         shell.report("restored the backup");
         format.note(message!(
-            "warning: operators, CI keys and upgrade keys that you have revoked since the backup work again";
-            hint: "check `relupctl operator list` and `relupctl audit`, and pass --ci-key again if you have replaced it"
+            "note: the host accepts the ssh key of CI and the upgrade keys that it did at the time of the backup";
+            hint: "check `relupctl audit`, and pass --ci-key again if you have replaced it"
         ));
         format.note(message!(
             "warning: secrets have the values that they had at the time of the backup";

@@ -189,8 +189,10 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let actor = self.0.admit_local(&request)?;
         self.refuse_member()?;
         let control = self.0.control();
-        let backup = request.into_inner().backup;
-        let cluster = control.restore(actor, &backup).await.map_err(|error| self.0.status(error))?;
+        let v1::RestoreClusterRequest { backup, operators } = request.into_inner();
+        let kept = operators.map(|kept| kept.names);
+        let restored = control.restore(actor, &backup, kept).await;
+        let cluster = restored.map_err(|error| self.0.status(error))?;
         Ok(Response::new(v1::RestoreClusterResponse { cluster_id: cluster.to_string() }))
     }
 

@@ -196,7 +196,7 @@ impl ControlPlane for FakeDaemon {
         Ok(Bytes::from_static(b"a secret"))
     }
 
-    async fn restore(&self, _: Actor, _: &[u8]) -> Result<ClusterId, ControlError> {
+    async fn restore(&self, _: Actor, _: &[u8], _: Option<Vec<String>>) -> Result<ClusterId, ControlError> {
         Err(ControlError::Invalid("this is not a backup".into()))
     }
 }

@@ -48,7 +48,9 @@ async fn lose_and_deploy(
     let first = &hosts.all()[0];
     first.run(&["systemctl", "start", "relupd"]).await?;
     first.copy(&backup, BACKUP)?;
-    let restore = async || first.run(&["relupctl", "cluster", "restore", BACKUP]).await.map(Some);
+    let restore = async || {
+        first.run(&["relupctl", "cluster", "restore", BACKUP, "--keep-operators", "all"]).await.map(Some)
+    };
     wait::until("the cluster is restored", PATIENCE, restore).await?;
     // The next backup has the same path, and relupctl never overwrites one.
     first.run(&["rm", BACKUP]).await?;

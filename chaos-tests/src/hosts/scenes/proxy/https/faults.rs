@@ -106,7 +106,7 @@ async fn lose_all_hosts(hosts: &mut ContainerHosts, samples: &Samples) -> anyhow
     boot_fresh(hosts, 0).await?;
     let host = &hosts.all()[0];
     host.copy(&backup, BACKUP)?;
-    let restore = ["relupctl", "cluster", "restore", BACKUP];
+    let restore = ["relupctl", "cluster", "restore", BACKUP, "--keep-operators", "all"];
     wait::until("the cluster is restored", PATIENCE, async || host.run(&restore).await.map(Some)).await?;
     let (ctl, archive) = (hosts.ctl(0)?, samples.archive(BASE).to_string_lossy().into_owned());
     wait::until("the release is pushed", PATIENCE, async || {

@@ -59,7 +59,8 @@ pub(super) async fn restore(world: &mut World<'_>, admin: &User, text: &str) -> 
     let refusal =
         admin.run(1, &restore, &["cannot tell whether the cluster still runs", "--lost n1"]).await?;
     let lost = refusal.rsplit('`').nth(1).context("the refusal suggests no flags")?;
-    let restore = format!("{restore} {lost}");
+    admin.run(1, &format!("{restore} {lost}"), &["--keep-operators"]).await?;
+    let restore = format!("{restore} {lost} --keep-operators all");
     admin.run(0, &restore, &["restored the backup", "1 host ready"]).await?;
     ensure!(admin.visit(4).await?.contains(CHANGE), "the restored site lacks the last change");
     admin.run(0, &restore, &["nothing is restored", "nothing to do"]).await?;
