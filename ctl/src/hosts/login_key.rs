@@ -1,6 +1,8 @@
 //! Finds the ssh key with which the user logs in to a host. A backup is encrypted to it by default, but only if its
 //! private file is on this computer, because a key in an agent or on a token cannot decrypt.
 
+#![expect(deprecated, reason = "an ssh key is not post-quantum")]
+
 use crate::ssh::Host;
 use relupd_core::{Message, message};
 use std::fs;

@@ -21,7 +21,7 @@ pub(super) fn is_open(app: &App, me: NodeId) -> Result<bool, Message> {
 /// A failed check, if this spec would put a private site on an open port.
 pub(super) fn check(node: &NodeSettings, app: &App, next: &AppSpec) -> Option<Check> {
     // The spec has the rules that a deploy is about to bring, even while the proxy still serves the earlier ones.
-    if !app.spec.proxy.iter().chain(&next.proxy).any(|proxy| proxy.is_private()) {
+    if !app.spec.proxy.as_ref().or(next.proxy.as_ref()).is_some_and(|proxy| proxy.is_private()) {
         return None;
     }
     let settled = settled_spec(app, node.cluster.me());

@@ -104,22 +104,6 @@ async fn tighter_access_fails_while_the_proxy_of_a_stopped_daemon_admits_visitor
     assert_eq!(test.cluster.proxy(2).get(DOMAIN, "/info", "").await.unwrap().status, 401);
 }
 
-/// The CA's address is a closed port on this machine, so no certificate arrives.
-#[tokio::test(flavor = "multi_thread")]
-async fn with_https_no_password_is_requested_or_accepted_over_plain_http() {
-    const LINES: &str = "domains = ['shop.example.com']\ntrusted = ['127.0.0.0/8']\npassword = '{{secret.DOOR}}'\n\
-                         https = { accept_terms = true, directory = 'https://127.0.0.1:1/directory' }";
-    const BY_TLS: &str = "x-forwarded-proto: https\r\n";
-    let shop = Shop::installed("").await;
-    set_password(&shop, PASSWORD).await;
-    shop.test.apply(&shop.spec(false, LINES)).await;
-    let login = format!("authorization: Basic {CREDENTIALS}\r\n");
-    assert_says(&expect(&shop, "", 403).await, &["only over HTTPS"]);
-    assert_eq!(status(&shop, "/headers", &login).await, 403);
-    assert_eq!(status(&shop, "/headers", BY_TLS).await, 401);
-    assert_eq!(status(&shop, "/headers", &format!("{BY_TLS}{login}")).await, 200);
-}
-
 async fn admit_networks(shop: &Shop) {
     shop.test.apply(&shop.spec(false, "allow = ['203.0.113.0/24']")).await;
     assert_eq!(status(shop, "/headers", "").await, 403);

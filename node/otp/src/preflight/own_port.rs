@@ -1,9 +1,10 @@
 //! The `proxy` check of a private site: clients cannot reach the app at its own port, where nothing checks them.
 
+use relupd_core::Message;
 use relupd_core::checks::CheckName;
-use relupd_core::driver::Check;
+use relupd_core::driver::{Check, CheckResult};
 use relupd_core::state::rollout::kind::RolloutKind;
-use relupd_host::driver::checks::{check, failed};
+use relupd_host::driver::checks::{check, failed, warning};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
@@ -58,11 +59,13 @@ pub fn excuse_own_port(found: Check, kind: RolloutKind, is_installed: bool) -> C
         RolloutKind::CatchUp => is_installed,
         RolloutKind::Deploy | RolloutKind::Planned => false,
     };
-    if is_excused && found.name == CheckName::OWN_PORT {
-        Check { result: found.result.into_warning(), ..found }
-    } else {
-        found
+    if is_excused
+        && found.name == CheckName::OWN_PORT
+        && let CheckResult::Failed { reason, remedy } = &found.result
+    {
+        return check(CheckName::OWN_PORT, warning(Message::from_line(reason).with_hint(remedy.as_str())));
     }
+    found
 }
 
 fn declared_addresses(variables: &BTreeMap<String, String>) -> Vec<IpAddr> {
@@ -79,7 +82,6 @@ fn declared_addresses(variables: &BTreeMap<String, String>) -> Vec<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use relupd_core::driver::CheckResult;
 
     /// `listening` is an address, and the others are `NAME=VALUE`. Each may be empty.
     fn facts(listening: &str, running: &str, next: &str) -> OwnPortFacts {

@@ -107,6 +107,17 @@ async fn certify_a_private_site(hosts: &ContainerHosts, trust: &Trust) -> anyhow
     let reply =
         Client::new((address, 443).into(), Some(trust)).send(Protocol::NewConnection, request).await?;
     ensure!(reply.status == 403, "a stranger gets {reply:?}");
+
+    // This name points nowhere, so its certificate stays pending.
+    const PENDING: &str = "pending.example.com";
+    hosts.ctl(0)?.run_with_input(&["secrets", "set", APP, "DOOR"], "open-sesame").await?;
+    let spec = spec.replace("domains = [", &format!("domains = [{PENDING:?}, "));
+    hosts.apply(&format!("{spec}password = \"{{{{secret.DOOR}}}}\"\n")).await?;
+    for (name, port, trust, status) in [(PRIVATE, 443, Some(trust), 401), (PENDING, 80, None, 403)] {
+        let request = Request::get("/hello").header("host", name).body(Body::default())?;
+        let reply = Client::new((address, port).into(), trust).send(Protocol::NewConnection, request).await?;
+        ensure!(reply.status == status, "a stranger at {name}:{port} gets {reply:?}");
+    }
     hosts.apply(&site::spec()).await
 }
 
