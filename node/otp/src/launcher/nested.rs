@@ -9,6 +9,7 @@ use super::render_line::RenderLine;
 use super::script::Handover;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::print;
+use relupd_release::ErtsVersion;
 use std::env;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -20,18 +21,14 @@ const MARK: &str = "skipped-call";
 /// The flag that makes a VM print its version and exit with 0.
 const EXIT_AT_ONCE: &str = "+V";
 
-/// OTP 25 has ERTS 13, and each later release raises both numbers by one.
-const ERTS_TO_OTP: u32 = 12;
-
 /// What relx's script evaluates to find the host's name, before it runs any command.
 const NAME_LOOKUP: &str = "atom_to_list(node())";
 
 /// Prepares the start script of a check. `erts` is the version of the release's runtime system.
-pub(super) fn guard(script: &mut Command, erts: &str) {
-    let major = erts.split('.').next().and_then(|major| major.parse::<u32>().ok());
-    if let Some(major) = major {
+pub(super) fn guard(script: &mut Command, erts: &ErtsVersion) {
+    if let Some(otp) = erts.otp() {
         // `erlexec` reads it like ERL_AFLAGS, which scripts often overwrite.
-        script.env(format!("ERL_OTP{}_FLAGS", major + ERTS_TO_OTP), EXIT_AT_ONCE);
+        script.env(format!("ERL_OTP{otp}_FLAGS"), EXIT_AT_ONCE);
     }
     // relx's script then needs a VM to reach the running app, instead of using `erl_call`.
     script.env("USE_NODETOOL", "1");
@@ -96,7 +93,7 @@ mod tests {
     #[test]
     fn the_guard_is_for_the_otp_of_the_release() {
         let mut script = Command::new("true");
-        guard(&mut script, "13.1.5");
+        guard(&mut script, &"13.1.5".parse().unwrap());
         let expected = (OsStr::new("ERL_OTP25_FLAGS"), Some(OsStr::new(EXIT_AT_ONCE)));
         assert!(script.get_envs().any(|variable| variable == expected));
     }

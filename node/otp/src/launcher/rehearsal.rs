@@ -30,7 +30,7 @@ pub(super) fn run_script(
     let handover = Handover::new(layout, pointer, home, task)?;
     let mut command = script.command(home, &handover)?;
     if handover.task.check_directory().is_some() {
-        nested::guard(&mut command, &pointer.erts.to_string());
+        nested::guard(&mut command, &pointer.erts);
     }
     Err(execute(&mut command))
 }
