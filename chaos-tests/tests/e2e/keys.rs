@@ -23,9 +23,11 @@ async fn git_never_adds_the_key_of_an_operator() {
     checkout.shell("git rm -q --cached leaked/key.pem").await.unwrap();
     checkout.expect(0, "operator add leaked --role viewer").await.unwrap();
 
-    for command in ["upgrade new-key signing.key", "cluster backup cluster.backup --unencrypted"] {
-        assert_says(&checkout.expect(0, command).await.unwrap(), &["git does not ignore"]);
+    for command in ["upgrade new-key signing[1].key", "cluster backup cluster.backup --unencrypted"] {
+        checkout.expect(0, command).await.unwrap();
     }
+    checkout.commit("Add everything again").await.unwrap();
+    assert_eq!(checkout.shell("git ls-files").await.unwrap(), ".gitignore");
 }
 
 #[tokio::test(flavor = "multi_thread")]

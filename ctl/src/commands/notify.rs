@@ -77,7 +77,9 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
                 true => hidden_line("URL (hidden): ").await?.unwrap_or_default(),
                 false => files::read_stdin()?,
             };
-            let warning = discord_warning(&name, &url, chat);
+            if let Some(refusal) = discord_refusal(&name, &url, chat) {
+                return Err(refusal.into());
+            }
             // Only voters can seal the URL.
             let mut client = session.with_voter().await.map_or(client, |voter| voter.webhooks());
             let request = v1::SetWebhookRequest { name: name.clone(), url, chat, apps, events };
@@ -86,10 +88,7 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
                 true => format!("webhook {name} set"),
                 false => format!("webhook {name} set; its signing secret is {}", set.signing_secret),
             })?;
-            match warning {
-                Some(warning) => format.note(warning),
-                None => format.note(format!("try it with `relupctl notify test {name}`")),
-            }
+            format.note(format!("try it with `relupctl notify test {name}`"));
         }
         Command::List => {
             let list = answer(client.list_webhooks(v1::ListWebhooksRequest {}).await)?;
@@ -108,9 +107,9 @@ pub(crate) async fn run(command: Command, session: &Session) -> anyhow::Result<E
     Ok(Exit::Done)
 }
 
-/// Warns if Discord would refuse the messages. It accepts only the body of `--chat`, and only at its Slack-compatible
-/// endpoint. The URL is a secret, so the warning has no part of it.
-fn discord_warning(name: &str, url: &str, is_chat: bool) -> Option<Message> {
+/// The error if Discord would refuse the messages. It accepts only the body of `--chat`, and only at its Slack-compatible
+/// endpoint. The URL is a secret, so the error has no part of it.
+fn discord_refusal(name: &str, url: &str, is_chat: bool) -> Option<Message> {
     let url: Uri = url.trim().parse().ok()?;
     let host = url.host()?.to_ascii_lowercase();
     let is_discord =
@@ -118,7 +117,7 @@ fn discord_warning(name: &str, url: &str, is_chat: bool) -> Option<Message> {
     let is_accepted = is_chat && url.path().trim_end_matches('/').ends_with("/slack");
     (is_discord && !is_accepted).then(|| {
         message!(
-            "warning: Discord refuses these messages unless the webhook has --chat and its URL's path ends in /slack";
+            "webhook not set: Discord refuses these messages unless the webhook has --chat and its URL's path ends in /slack";
             hint: "run `relupctl notify set {name} --chat` with your other options, and enter such a URL"
         )
     })
@@ -126,11 +125,11 @@ fn discord_warning(name: &str, url: &str, is_chat: bool) -> Option<Message> {
 
 #[cfg(test)]
 mod tests {
-    use super::discord_warning;
+    use super::discord_refusal;
 
     #[test]
     fn discord_needs_chat_messages_at_its_slack_endpoint() {
-        for (url, is_chat, warns) in [
+        for (url, is_chat, refuses) in [
             ("https://discord.com/api/webhooks/1/TOKEN\n", true, true),
             ("https://Canary.Discord.com/api/v10/webhooks/1/TOKEN/github", true, true),
             ("https://discordapp.com/api/webhooks/1/TOKEN?thread_id=2/slack", true, true),
@@ -141,9 +140,9 @@ mod tests {
             ("https://discord.com.example.org/discord.com/TOKEN", false, false),
             ("not a URL", true, false),
         ] {
-            let warning = discord_warning("ops", url, is_chat).map(|warning| warning.lines(""));
-            assert_eq!(warning.is_some(), warns, "{url}");
-            assert!(!warning.unwrap_or_default().contains("TOKEN"), "{url}");
+            let refusal = discord_refusal("ops", url, is_chat).map(|refusal| refusal.lines(""));
+            assert_eq!(refusal.is_some(), refuses, "{url}");
+            assert!(!refusal.unwrap_or_default().contains("TOKEN"), "{url}");
         }
     }
 }

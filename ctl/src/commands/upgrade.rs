@@ -82,7 +82,7 @@ pub(crate) fn run(
             let mut opened = opened.with_context(|| format!("cannot create {}", file.display()))?;
             opened.write_all(key.serialize_pem().as_bytes())?;
             opened.sync_all()?;
-            Git::warn_unless_ignored(&file, format);
+            Git::exclude(&file)?;
             format.note(format!(
                 "keep {0} secret; print its public key with `relupctl upgrade key --key {0}`",
                 file.display()

@@ -52,7 +52,7 @@ pub(crate) async fn take(
     let protection = file.protection();
     let login_key = file.login_key().map(|path| path.display().to_string());
     let bytes = file.finish()?;
-    Git::warn_unless_ignored(path, format);
+    Git::exclude(path)?;
     if !missing.is_empty() {
         format.note(message!(
             "warning: {} does not have all files of {}", shell.host, missing.join(", ");

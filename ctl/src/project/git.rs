@@ -5,6 +5,8 @@ use crate::output::OutputFormat;
 use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -49,11 +51,38 @@ impl Git<'_> {
         Ok(paths.map(|path| OsStr::from_bytes(path).into()).collect())
     }
 
-    /// Warns if the next `git add` could take this file, which holds secrets.
+    /// Warns if the next `git add` could take this file of the user's, which holds secrets.
     pub(crate) fn warn_unless_ignored(file: &Path, format: OutputFormat) {
         if Self::would_commit(file) {
             format.note(format!("warning: git does not ignore {}; add it to .gitignore", file.display()));
         }
+    }
+
+    /// Keeps `git add` from taking a file that relupctl has written, and that holds secrets. The rule goes into
+    /// `.git/info/exclude`, so the checkout does not change.
+    pub(crate) fn exclude(file: &Path) -> anyhow::Result<()> {
+        if !Self::would_commit(file) {
+            return Ok(());
+        }
+        let file = file.canonicalize()?;
+        let git = Git(file.parent().unwrap_or(&file));
+        let root = git.run(&["rev-parse", "--show-toplevel"])?;
+        let rules =
+            PathBuf::from(git.run(&["rev-parse", "--path-format=absolute", "--git-path", "info/exclude"])?);
+        let mut rule = String::from("\n/");
+        for character in file.strip_prefix(root)?.to_string_lossy().chars() {
+            rule.extend(r"\*?[ ".contains(character).then_some('\\'));
+            rule.push(character);
+        }
+        fs::create_dir_all(rules.with_file_name(""))
+            .and_then(|()| writeln!(File::options().append(true).create(true).open(&rules)?, "{rule}"))
+            .with_context(|| format!("cannot add {} to {}", file.display(), rules.display()))?;
+        ensure!(
+            !Self::would_commit(&file),
+            "{} was written, but git would commit it, although it holds secrets", file.display();
+            hint: "move it out of the repository"
+        );
+        Ok(())
     }
 
     /// Whether the file is in a repository that does not ignore it.

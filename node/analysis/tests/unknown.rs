@@ -94,18 +94,17 @@ fn ecto_would_keep_the_sql_for_an_old_column_or_type() {
 }
 
 #[test]
-fn the_plan_warns_if_an_edited_conversion_may_run_again() {
+fn the_app_restarts_if_an_edited_conversion_may_run_again() {
     let converting = "code_change(_, #{seconds := N} = State, _) -> {ok, State#{seconds := N * 1000}}.";
     let idle = "code_change(_, State, _) -> {ok, State}.";
     let extended = converting.replace("1000}", "1000, tries => 0}");
     let replaced = "code_change(_, State, _) -> {ok, State#{tries => 0}}.";
-    for (old, new, warnings) in
+    for (old, new, restarts) in
         [(converting, extended.as_str(), 1), (converting, replaced, 0), (idle, converting, 0)]
     {
-        assert_eq!(
-            Shop::with_edit(&[("shop_timer", old)], old, new).changes().warnings.len(),
-            warnings,
-            "{new}"
-        );
+        let changes = Shop::with_edit(&[("shop_timer", old)], old, new).changes();
+        let repeated =
+            changes.restart.iter().filter(|reason| reason.description.contains("conversion again"));
+        assert_eq!(repeated.count(), restarts, "{new}");
     }
 }

@@ -57,8 +57,7 @@ async fn download(session: &Session, app: String, dump: &v1::Dump, to: &Path) ->
         let part = answer(session.apps().read_dump(request.clone()).await)?.data;
         if part.is_empty() {
             file.persist_noclobber(to).with_context(unwritten)?;
-            Git::warn_unless_ignored(to, session.format);
-            return Ok(());
+            return Git::exclude(to);
         }
         file.write_all(&part).with_context(unwritten)?;
         request.from += part.len() as u64;

@@ -90,6 +90,7 @@ async fn run_as_text(first: v1::RunRequest, session: &Session) -> anyhow::Result
     let mut has_started = false;
     let mut warned = Vec::new();
     let mut stopping = None::<Message>;
+    let mut is_damaged = false;
     loop {
         let why = tokio::select! {
             _ = interrupted.recv() => message!("interrupted"),
@@ -120,7 +121,12 @@ async fn run_as_text(first: v1::RunRequest, session: &Session) -> anyhow::Result
                 // An error of the kind `BrokenPipe` would make relupctl exit with 0.
                 show(&response, session.format)
                     .map_err(|error| message!("cannot print the output, so the command is being stopped: {error}"))?;
+                is_damaged |= is_damaged_in_file(&response);
                 match response.exit_code {
+                    Some(0) if is_damaged => bail!(
+                        "the command succeeded, but its output is not UTF-8, and was changed";
+                        hint: "to get it unchanged, add --raw"
+                    ),
                     Some(code) => return Ok(Exit::Command(u8::try_from(code).unwrap_or(u8::MAX))),
                     None => continue,
                 }
@@ -132,6 +138,11 @@ async fn run_as_text(first: v1::RunRequest, session: &Session) -> anyhow::Result
         session.format.note("stopping the command; press Ctrl-C to stop waiting for it");
         send(v1::RunRequest { stop: true, ..Default::default() });
     }
+}
+
+/// Whether bytes of the output were replaced on their way to a file or a pipe, where nobody would notice.
+fn is_damaged_in_file(response: &v1::RunResponse) -> bool {
+    response.altered && response.text.contains(char::REPLACEMENT_CHARACTER) && !io::stdout().is_terminal()
 }
 
 /// What the user loses without --raw. Nothing is read from stdin, which may be the rest of a script.

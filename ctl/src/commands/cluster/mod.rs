@@ -307,7 +307,7 @@ async fn backup(session: &Session, path: &Path, keys: PublicKeys) -> anyhow::Res
     let encrypted = file.is_encrypted();
     let protection = file.protection();
     let bytes = file.finish()?;
-    Git::warn_unless_ignored(path, session.format);
+    Git::exclude(path)?;
     session.format.print(&WrittenBackup { file: path, bytes, encrypted }, |_| {
         format!("backup written to {} ({}); {protection}", path.display(), human::size(bytes))
     })

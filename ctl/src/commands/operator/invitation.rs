@@ -78,7 +78,7 @@ pub(super) async fn invite(args: InviteArgs, session: &Session) -> anyhow::Resul
     session.format.print(&result, |_| {
         format!("operator {name} added as {}; invitation written to {}", rights(&operator), path.display())
     })?;
-    Git::warn_unless_ignored(&path, session.format);
+    Git::exclude(&path)?;
     if !missed.is_empty() {
         session.format.note(message!(
             "warning: the key does not work on {} yet", missed.join(", "); hint: "run `relupctl setup` later to copy it there"

@@ -137,10 +137,9 @@ impl Changes {
                 lacks_downgrade: true,
                 ..StartupChange::of_processes(module.name, description)
             });
+        } else if direction == Direction::Up && loading::may_convert_twice(module) {
+            self.require_restart([RestartCause::RepeatedConversion { module: name }]);
         } else {
-            if direction == Direction::Up && loading::may_convert_twice(module) {
-                self.warnings.push(RestartCause::RepeatedConversion { module: name.clone() }.into());
-            }
             self.conversions.insert(name);
         }
     }

@@ -65,8 +65,8 @@ impl Changes {
         changes
     }
 
-    /// The author of an appup may know that a difference does not matter, so what takes effect at the next boot only
-    /// warns.
+    /// OTP applies new configuration and files, and the author of an appup may know that nothing keeps the old ones. So
+    /// those differences only warn.
     fn add_shipped(&mut self, causes: impl IntoIterator<Item = RestartCause>) {
         for mut cause in causes {
             // This relup already comes from appups, so switching to one is no remedy.
@@ -84,9 +84,7 @@ impl Changes {
                 RestartCause::Rebuilt { .. }
                 | RestartCause::NativeCode { has_new_version: true, .. }
                 | RestartCause::Configuration { .. }
-                | RestartCause::Assets
                 | RestartCause::File { .. }
-                | RestartCause::Startup { .. }
                 | RestartCause::Processes { is_certain: false, .. } => &mut self.warnings,
                 _ => &mut self.restart,
             };

@@ -83,7 +83,6 @@ impl CheckName {
     // These only warn. They have no number, because no policy applies to them.
     pub const COOKIE: Self = Self::step("cookie");
     pub const TESTED_VERSIONS: Self = Self::step("tested-versions");
-    pub const CONVERTS_ONCE: Self = Self::step("code-change");
 
     const fn step(title: &'static str) -> Self {
         Self { id: None, title: Cow::Borrowed(title) }

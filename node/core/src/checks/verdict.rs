@@ -54,26 +54,19 @@ pub fn checks(verdict: &UpgradeVerdict) -> Vec<PlannedCheck> {
     } else {
         vec![check_of_derived(verdict)]
     };
-    // A restart runs no conversion.
-    let applies =
-        |one: &&Reason| verdict.is_hot() || !matches!(one.cause, RestartCause::RepeatedConversion { .. });
-    checks.extend(advice.iter().filter(applies).map(warning_check));
+    checks.extend(advice.iter().map(warning_check));
     checks
 }
 
 /// Whether a warning is about the upgrade as a whole, and belongs to none of the checks of a relup.
 const fn is_advice(warning: &Reason) -> bool {
-    matches!(warning.cause, RestartCause::Untested(_) | RestartCause::RepeatedConversion { .. })
+    matches!(warning.cause, RestartCause::Untested(_))
 }
 
 fn warning_check(Reason { description, cause, .. }: &Reason) -> PlannedCheck {
-    let name = match cause {
-        RestartCause::RepeatedConversion { .. } => CheckName::CONVERTS_ONCE,
-        _ => CheckName::TESTED_VERSIONS,
-    };
     let remedy = cause.remedy().unwrap_or_default();
     let reason = message!("{}", escaped(description); hint: "{remedy}").line();
-    PlannedCheck::new(name, CheckStatus::Known(CheckResult::Warning { reason }))
+    PlannedCheck::new(CheckName::TESTED_VERSIONS, CheckStatus::Known(CheckResult::Warning { reason }))
 }
 
 fn check_of_derived(verdict: &UpgradeVerdict) -> PlannedCheck {

@@ -126,7 +126,7 @@ impl AppSpec {
             "`canary_bake` has no effect with `canary = 0`; `bake` applies to every node".to_owned()
         });
         let warnings = misplaced.chain(mistyped).chain(no_canary);
-        warnings.chain(self.port_stays_text()).chain(self.ignored_by_service()).collect()
+        warnings.chain(self.ignored_by_service()).collect()
     }
 
     /// A warning about a key of `[service]` that this kind of service cannot follow.

@@ -42,15 +42,6 @@ impl AppSpec {
             None
         }
     }
-
-    /// Without `[listen]`, `{{app.port}}` in `[environment]` is valid, but probably not meant literally.
-    pub(super) fn port_stays_text(&self) -> Option<String> {
-        let (name, _) =
-            self.environment.iter().find(|(_, value)| self.listen.is_none() && names_port(value))?;
-        Some(format!(
-            "`{{{{app.port}}}}` in {name} is not expanded, because the spec has no `[proxy]` or `[listen]`"
-        ))
-    }
 }
 
 /// Reports keys that conflict with `[listen]` or with an overlap.

@@ -2,10 +2,11 @@
 //! password, which every viewer could read. The parser accepts both, because stored specs must keep working.
 
 use super::app::{AppSpec, Probe};
+use super::listen::names_port;
 use super::reference::Reference;
 use super::template::LITERAL;
 use crate::format::Format;
-use crate::{Message, ensure};
+use crate::{Message, bail, ensure};
 
 /// The parameters in which URLs of databases carry a password.
 const PASSWORD_PARAMETERS: [&str; 3] = ["password=", "passwd=", "pwd="];
@@ -34,6 +35,12 @@ impl AppSpec {
                        text a secret"
             );
             problems.extend(value.problem());
+            if self.listen.is_none() && names_port(value.text) && !value.text.starts_with(LITERAL) {
+                bail!(
+                    "{} contains {{{{app.port}}}}, which has no value without [proxy] or [listen]", value.key;
+                    hint: "add one of those sections, or write the port itself"
+                );
+            }
         }
         ensure!(
             problems.is_empty(),

@@ -1,5 +1,5 @@
-//! Parses `APP.env` like systemd's `EnvironmentFile=` (systemd.exec(5)), but also accepts `export` and a byte-order
-//! mark. Problems give the line number and never quote the line, because it may be part of a key.
+//! Parses `APP.env` like systemd's `EnvironmentFile=` (systemd.exec(5)), but also accepts `export`, a byte-order
+//! mark and UTF-16. Problems give the line number and never quote the line, because it may be part of a key.
 
 use super::start::Environment;
 use relupd_core::spec::check_variable_size;
@@ -30,11 +30,8 @@ pub(crate) struct Entry {
 
 impl EnvFile {
     pub(crate) fn parse(bytes: &[u8]) -> Self {
+        let Some(unmarked) = saved::unmarked_utf8(bytes) else { return Self::parse_utf16(bytes) };
         let mut file = Self::default();
-        let Some(unmarked) = saved::unmarked_utf8(bytes) else {
-            file.problems.push((1, "ignored because the file is UTF-16; save it as UTF-8".to_owned()));
-            return file;
-        };
         let has_mark = unmarked.len() < bytes.len();
         let mut reader = Reader { bytes: unmarked.iter().copied().peekable(), line: 1, problem: None };
         loop {
@@ -54,6 +51,17 @@ impl EnvFile {
             }
             reader.problem = None;
         }
+    }
+
+    fn parse_utf16(bytes: &[u8]) -> Self {
+        let mut file = match saved::text(bytes) {
+            Ok(text) => Self::parse(text.as_bytes()),
+            Err(problem) => {
+                Self { problems: vec![(1, format!("ignored because {problem}"))], ..Self::default() }
+            }
+        };
+        file.entries.values_mut().for_each(|entry| entry.is_extension = true);
+        file
     }
 
     pub(crate) fn variables(&self) -> Environment {
@@ -190,8 +198,9 @@ mod tests {
     }
 
     #[test]
-    fn a_file_in_utf16_is_ignored_and_reported() {
-        let file = EnvFile::parse(b"\xff\xfeA\0=\0b\0");
+    fn a_file_in_utf16_is_read_unless_it_is_cut_off() {
+        assert_eq!(EnvFile::parse(b"\xff\xfeA\0=\0b\0").variables()["A"], "b");
+        let file = EnvFile::parse(b"\xff\xfeA\0=\0b");
         assert!(file.entries.is_empty());
         assert!(matches!(&file.problems[..], [(1, what)] if what.contains("UTF-16")));
     }

@@ -106,7 +106,6 @@ pub enum RestartCause {
     UnknownChunk { module: String, chunk: String },
     #[error("{} now maps to the database differently, and Ecto would keep using its old SQL", source_name(.module))]
     CachedQueries { module: String },
-    /// This is only a warning.
     #[error("code_change of {} was edited, so a hot upgrade may run its earlier conversion again", source_name(.module))]
     RepeatedConversion { module: String },
     /// `path` leads from the function that runs at the start of `module` to the one that changed in `changed`.

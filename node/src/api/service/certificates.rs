@@ -5,7 +5,7 @@ use crate::api::error::{internal, invalid, not_found, refused};
 use crate::api::resolve;
 use crate::cluster::SecretKeeper;
 use crate::https::pem::{self, KeyedChain};
-use crate::https::trust::host_roots;
+use crate::https::trust::{host_roots, is_trusted};
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::app::App;
@@ -26,7 +26,7 @@ pub(super) async fn set(
     change(context, actor, &request.app, |state, app| {
         let KeyedChain { chain, key } =
             pem::read(&request.certificate, &request.key, &host_roots(wall()), wall()).map_err(unchanged)?;
-        expect_covered(app, &chain).map_err(unchanged)?;
+        expect_covered(app, &chain).and_then(|()| expect_trusted(app, &chain)).map_err(unchanged)?;
         let voters = context.member()?.cluster.raft_status().membership.voters.clone();
         let key = SecretKeeper::seal_https_key(state, app.name(), &key, &voters).map_err(internal)?;
         Ok(HttpsChange::SetOwn { chain, key })
@@ -54,6 +54,18 @@ fn expect_covered(app: &App, chain: &Chain) -> Result<(), Message> {
         lost.is_empty(),
         "unlike the current one, it is not for {}", list(&lost);
         hint: "check the file; if that is intended, run `relupctl app certificate remove {name}` first"
+    );
+    Ok(())
+}
+
+/// Keeps a chain that browsers reject from replacing a trusted one, as when a renewal lacks its intermediate.
+fn expect_trusted(app: &App, chain: &Chain) -> Result<(), Message> {
+    let (roots, now) = (host_roots(wall()), wall());
+    let was_trusted = app.https.own.as_ref().is_some_and(|own| is_trusted(&own.chain, &roots, now));
+    ensure!(
+        !was_trusted || is_trusted(chain, &roots, now),
+        "unlike the current one, it reaches no trusted root";
+        hint: "add your CA's intermediates; if that is intended, run `relupctl app certificate remove {}` first", app.name()
     );
     Ok(())
 }

@@ -20,7 +20,7 @@ use relupd_core::spec::{AppSpec, check_secret_name};
 use relupd_core::{Message, ensure, message};
 use relupd_proto::api::v1;
 use relupd_release::saved::{self, read_at_most};
-use set::{set_secret, warn_of_reference};
+use set::{refuse_reference, set_secret, warn_of_reference};
 use std::io::{self, IsTerminal as _};
 use std::path::{Path, PathBuf};
 
@@ -126,6 +126,7 @@ pub(super) async fn run(command: Command, session: &Session, scope: &Scope) -> a
             if value.ends_with(b" ") || value.ends_with(b"\t") {
                 session.format.note("note: the value ends with whitespace, which is kept");
             }
+            refuse_reference(&name, &String::from_utf8_lossy(&value))?;
             warn_of_reference(session, &name, &String::from_utf8_lossy(&value));
             let set = set_secret(session, &app, &name, value).await?;
             session.format.print(&set, |set| set.text(&app))?;

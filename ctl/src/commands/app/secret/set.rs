@@ -1,8 +1,8 @@
 //! Sets one secret, for `set` and for `import`.
 
 use crate::connection::{Session, answer, present};
-use relupd_core::message;
 use relupd_core::spec::Reference;
+use relupd_core::{bail, message};
 use relupd_proto::api::v1;
 use serde::Serialize;
 
@@ -18,6 +18,16 @@ pub(super) async fn set_secret(
     Ok(SetSecret { secret: present(secret)?, unchanged, replaced })
 }
 
+/// Refuses a value that is only another tool's reference, which anybody could guess.
+pub(super) fn refuse_reference(name: &str, value: &str) -> anyhow::Result<()> {
+    let Some(reference) = Reference::of_whole(value.trim()) else { return Ok(()) };
+    bail!(
+        "{name} was not set: its value is {reference}, which relupd does not resolve";
+        hint: "pipe the real value in; if this text is the secret itself, import it from a file, in single quotes"
+    )
+}
+
+/// A random password can contain such text, so it is not refused.
 pub(super) fn warn_of_reference(session: &Session, name: &str, value: &str) {
     if let Some(reference) = Reference::find(value) {
         session.format.note(message!(
