@@ -6,6 +6,7 @@
 const SILENCE_MS = 5000;
 const RETRY_MS = 1000;
 const TITLE_MS = 5000;
+const HAS_RISKS = 428;
 
 /** @param {string} id */
 const element = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
@@ -153,12 +154,33 @@ async function navigate() {
   await follow();
 }
 
-/** @param {Record<string, string | undefined>} action */
-async function perform({ action, seen }) {
+/**
+ * Asks again, about the risks for which an action was refused.
+ * @param {Record<string, string | undefined>} action
+ * @param {string[]} accepted
+ * @param {{ name: string, text: string }[]} risks
+ */
+function askAbout(action, accepted, risks) {
+  element("refusal").textContent = risks.map((risk) => `Risk: ${risk.text}.`).join("\n");
+  const onclick = (/** @type {MouseEvent} */ click) => {
+    // The second half of a double click is no answer to this question.
+    if (click.detail < 2) perform(action, [...accepted, ...risks.map((risk) => risk.name)]);
+  };
+  Object.assign(confirmation, { textContent: "Continue anyway", disabled: false, onclick });
+  element("cancel").focus();
+}
+
+/**
+ * @param {Record<string, string | undefined>} action
+ * @param {string[]} accepted The names of the risks that the operator has agreed to.
+ */
+async function perform(action, accepted = []) {
   confirmation.disabled = true;
   try {
-    const response = await fetch(`/actions/${action}`, { method: "POST", headers: authorization(), body: seen ?? "" });
+    const headers = { ...authorization(), "Accepted-Risks": accepted.join(" ") };
+    const response = await fetch(`/actions/${action.action}`, { method: "POST", headers, body: action.seen ?? "" });
     const text = await response.text();
+    if (response.status === HAS_RISKS) return askAbout(action, accepted, JSON.parse(text));
     if (!response.ok) {
       element("refusal").textContent = text || response.statusText;
       return;

@@ -1,6 +1,6 @@
 //! Whether an app stays up without one of its hosts. Daemons and relupctl share this check.
 
-use crate::api::v1::{App, Health, Instance, RunState, Service};
+use crate::api::v1::{App, Health, Instance, Method, Plan, PlanStep, RunState, Service};
 
 /// Why an app goes down with a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,19 +16,31 @@ pub enum Downtime {
 }
 
 impl Downtime {
-    /// Why a drain or a reboot of a host is refused, as the end of a sentence. An app with one host has to go down for
-    /// maintenance, so that is no reason.
+    /// What a drain or a reboot of the host does to the app, as the end of a sentence.
     #[must_use]
-    pub fn refusal(self, app: &str) -> Option<String> {
+    pub fn harm(self, app: &str) -> String {
         match self {
-            Self::OnlyHost => None,
-            Self::NoOtherHealthyHost => Some(format!(
-                "would take {app} down: no other host has a healthy instance that visitors can reach"
-            )),
-            Self::BelowMinimum { left, required } => Some(format!(
+            Self::OnlyHost => format!("would take {app} down until the host is back: it has no other host"),
+            Self::NoOtherHealthyHost => {
+                format!("would take {app} down: no other host has a healthy instance that visitors can reach")
+            }
+            Self::BelowMinimum { left, required } => format!(
                 "would leave {app} with {left} of the {required} healthy instances that `min_healthy` requires"
-            )),
+            ),
         }
+    }
+}
+
+impl Plan {
+    /// The nodes with the last healthy instances, unless one of them is known to keep serving during the rollout.
+    #[must_use]
+    pub fn stopped_last_healthy(&self) -> &[String] {
+        let goes_down = |step: &PlanStep| {
+            step.hold_limit.is_none() && (step.method() == Method::Restart || step.method_unknown)
+        };
+        let is_lost =
+            |node: &String| self.steps.iter().any(|step| step.node_name == *node && goes_down(step));
+        if self.last_healthy.iter().all(is_lost) { &self.last_healthy } else { &[] }
     }
 }
 
@@ -59,6 +71,12 @@ impl App {
         self.running && !self.being_removed
     }
 
+    /// Whether a stop would end an instance that may be serving.
+    #[must_use]
+    pub fn may_be_serving(&self) -> bool {
+        self.should_run() && self.instances.iter().any(Instance::may_be_serving)
+    }
+
     /// Returns why the app goes down with this host. `None` if another keeps it up, or if this one is not serving it anyway.
     #[must_use]
     pub fn downtime_without(&self, node_id: &str) -> Option<Downtime> {
@@ -83,6 +101,27 @@ impl App {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_last_healthy_instance_stops_unless_it_is_known_to_keep_serving() {
+        for (method, method_unknown, is_held, stops) in [
+            (Method::Restart, false, false, true),
+            (Method::Hot, true, false, true),
+            (Method::Hot, false, false, false),
+            (Method::Overlap, false, false, false),
+            (Method::Restart, false, true, false),
+        ] {
+            let step = PlanStep {
+                node_name: "n1".to_owned(),
+                method: method.into(),
+                method_unknown,
+                hold_limit: is_held.then(Default::default),
+                ..PlanStep::default()
+            };
+            let plan = Plan { steps: vec![step], last_healthy: vec!["n1".to_owned()], ..Plan::default() };
+            assert_eq!(!plan.stopped_last_healthy().is_empty(), stops, "{method:?}");
+        }
+    }
 
     #[test]
     fn only_a_host_that_is_known_to_be_healthy_keeps_an_app_up() {

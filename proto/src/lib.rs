@@ -4,6 +4,7 @@
 pub mod downtime;
 mod json;
 pub mod quorum;
+pub mod risks;
 mod time;
 pub mod version;
 

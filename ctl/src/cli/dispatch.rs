@@ -85,7 +85,7 @@ fn named_project(command: &Command, global: &Global) -> anyhow::Result<Option<Pr
             bail!("init always writes {SPEC_FILE}"; hint: "drop --spec, and copy or rename the file afterwards")
         }
         Command::Local(_) => global.project(),
-        Command::App(app::Command::Daemon(app::DaemonCommand::Apply { file })) if file.is_file() => {
+        Command::App(app::Command::Daemon(app::DaemonCommand::Apply { file, .. })) if file.is_file() => {
             // `file` exists, so a spec that cannot be resolved differs from it.
             if let Some(spec) = &global.spec {
                 ensure!(

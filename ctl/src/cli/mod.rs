@@ -172,7 +172,7 @@ pub(crate) enum Command {
     /// Use this to undo a completed rollout. Each run goes back one more revision, skipping quarantined releases. A
     /// deploy that fails rolls back automatically. To stop one that is still in progress, use `relupctl rollout abort`.
     #[command(
-        after_long_help = "Example:\n  relupctl rollback shop --watch\n  relupctl rollback shop --to 1.4.0+g9f2c1ab --keep-settings"
+        after_long_help = "Example:\n  relupctl rollback shop\n  relupctl rollback shop --to 1.4.0+g9f2c1ab --keep-settings"
     )]
     Rollback(rollback::RollbackArgs),
     /// Manage quarantined releases
@@ -231,7 +231,7 @@ impl Command {
     /// The default for `--timeout`. `None` if the command handles the timeout itself, e.g. because it is not an error.
     pub(crate) const fn time_limit(&self) -> Option<Duration> {
         match self {
-            Self::Rollout(command) if command.is_watching() => None,
+            Self::Rollout(command) if command.may_wait() => None,
             Self::App(app::Command::Daemon(command)) if command.is_watching() => None,
             // Like the commands that they stand for.
             Self::Shortcut(_) => None,
@@ -243,7 +243,9 @@ impl Command {
                 | node::Command::Remove(_),
             ) => None,
             // The user may take any time to confirm.
-            Self::App(app::Command::Daemon(app::DaemonCommand::Stop { .. })) => None,
+            Self::App(app::Command::Daemon(
+                app::DaemonCommand::Stop { .. } | app::DaemonCommand::Apply { .. },
+            )) => None,
             // Sending a large release over a slow link takes a long time.
             Self::Events(_)
             | Self::Init(_)

@@ -7,6 +7,7 @@ use crate::local::{Local, POLL, terminate};
 use crate::output::OutputFormat;
 use crate::project::Project;
 use clap::Subcommand;
+use relupd_core::risk::RiskKind;
 use relupd_proto::api::v1;
 use rustix::process::Pid;
 use std::fs;
@@ -83,7 +84,8 @@ async fn stop_apps(session: &Session) -> anyhow::Result<()> {
             let request = v1::AbortRolloutRequest { rollout, mode: v1::AbortMode::Revert.into() };
             let _or_ended = session.rollouts().abort_rollout(request).await;
         } else if running {
-            answer(session.apps().stop_app(v1::StopAppRequest { name }).await)?;
+            let consent = Some(v1::Consent { accepted: vec![RiskKind::Downtime.name().to_owned()] });
+            answer(session.apps().stop_app(v1::StopAppRequest { name, consent }).await)?;
         }
         sleep(POLL).await;
     }

@@ -3,14 +3,15 @@
 use crate::connection::shell_word;
 use crate::error::Context as _;
 use crate::error::exit::Exit;
+use crate::prompt::risk::Consent;
 use crate::rollout::plan;
-use crate::rollout::recent::Recent;
 use crate::rollout::start::Override;
-use crate::rollout::unreviewed::{Consent, start_with_consent};
+use crate::rollout::unreviewed::{UnreviewedArgs, start_with_consent};
 use crate::scope::Scope;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use relupd_core::message;
+use relupd_core::risk::{ALLOW_PUBLIC, FORCE, TO};
 use relupd_proto::api::v1;
 
 #[derive(Debug, Args)]
@@ -26,29 +27,33 @@ pub(crate) struct RollbackArgs {
     /// Roll back only the code, and keep the current variables, secrets and other settings
     #[arg(long)]
     keep_settings: bool,
-    /// Watch the rollout until it finishes [default on a terminal]
-    #[arg(long, short)]
-    watch: bool,
-    /// Show the plan without starting it
-    #[arg(long, conflicts_with = "watch")]
+    /// Show the plan and its risks without starting it
+    #[arg(long, conflicts_with_all = ["watch", "detach"])]
     dry_run: bool,
+    /// Roll back even across a migration, or to earlier values of secrets
+    #[arg(long)]
+    force: bool,
+    /// Roll back even if a private site becomes public
+    #[arg(long)]
+    allow_public: bool,
     #[command(flatten)]
-    consent: Consent,
+    unreviewed: UnreviewedArgs,
 }
 
 pub(crate) async fn run(args: RollbackArgs, scope: &Scope) -> anyhow::Result<Exit> {
     let request = request(&args, scope.own_app())?;
     let session = scope.connect().await?;
-    if !args.dry_run {
-        return start_with_consent(request, session, args.watch, Override::default(), args.consent).await;
+    if args.dry_run {
+        let command = dry_run_command(&request);
+        return plan::show(args.unreviewed.skip.added_to(request), &command, &session).await;
     }
-    let recent = Recent::read(&session, &request.app).await;
-    let command = dry_run_command(&request);
-    let exit = plan::show(args.consent.skip.added_to(request), &command, &session).await?;
-    if let Some(failure) = recent.and_then(|recent| recent.undone_deploy()) {
-        session.format.note(failure.context("warning"));
-    }
-    Ok(exit)
+    // Whoever names a revision knows where the rollback leads.
+    let is_named = !request.version.is_empty() || !request.settings.is_empty();
+    let consent = Consent::new(session.format, args.unreviewed.yes)
+        .with_flag(TO, is_named)
+        .with_flag(FORCE, args.force)
+        .with_flag(ALLOW_PUBLIC, args.allow_public);
+    start_with_consent(request, session, Override::default(), args.unreviewed, consent).await
 }
 
 /// The name of an app starts with a letter, so a word that starts with a digit is a version of the project's app.

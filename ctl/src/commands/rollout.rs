@@ -3,7 +3,8 @@
 use crate::connection::{Session, answer, present};
 use crate::error::exit::Exit;
 use crate::output::human;
-use crate::rollout::start::{Override, start};
+use crate::prompt::risk::Consent;
+use crate::rollout::start::{Override, PlanRiskArgs, start};
 use crate::rollout::watch;
 use crate::scope::selectors::Selectors;
 use crate::scope::{Scope, rollout_selector};
@@ -28,6 +29,8 @@ pub(crate) enum Command {
         watch: bool,
         #[command(flatten)]
         exception: Override,
+        #[command(flatten)]
+        risks: PlanRiskArgs,
     },
     /// Watch a rollout until it finishes
     ///
@@ -129,11 +132,11 @@ impl Command {
         Ok(())
     }
 
-    pub(crate) const fn is_watching(&self) -> bool {
+    /// Whether it watches a rollout, or may ask a question.
+    pub(crate) const fn may_wait(&self) -> bool {
         match self {
-            Self::Watch(_) | Self::Start { watch: true, .. } => true,
-            Self::Start { watch: false, .. }
-            | Self::Why(_)
+            Self::Watch(_) | Self::Start { .. } => true,
+            Self::Why(_)
             | Self::Pause(_)
             | Self::Resume(_)
             | Self::Promote(_)
@@ -152,7 +155,10 @@ pub(crate) async fn run(mut command: Command, scope: &Scope) -> anyhow::Result<E
     }
     let mut client = session.rollouts();
     match command {
-        Command::Start { plan, watch, exception } => return start(session, plan, watch, exception).await,
+        Command::Start { plan, watch, exception, risks } => {
+            let consent = risks.offered_in(Consent::new(session.format, false));
+            return start(session, plan, watch, exception, consent).await;
+        }
         Command::Watch(Selector { rollout }) => {
             return watch::run(session, rollout.unwrap_or_default()).await;
         }

@@ -75,7 +75,7 @@ async fn connect_socket(path: &Path) -> anyhow::Result<Channel> {
 pub(crate) struct Session {
     target: Target,
     channels: Channels,
-    /// What a remote daemon has sent when the identity was last refreshed.
+    /// The version that the daemon has last sent.
     daemon_version: Option<String>,
     pub(crate) format: OutputFormat,
     pub(crate) verbose: bool,

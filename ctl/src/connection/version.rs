@@ -32,7 +32,7 @@ pub(crate) fn too_old(place: &str, version: &str) -> Message {
 
 impl Session {
     /// Returns the session, unless its daemon is older than the previous release. `is_local` means the cluster of `--local`.
-    pub(crate) async fn require_supported(self, is_local: bool) -> anyhow::Result<Self> {
+    pub(crate) async fn require_supported(mut self, is_local: bool) -> anyhow::Result<Self> {
         let Some(version) = self.find_version().await?.filter(|version| is_too_old(version)) else {
             return Ok(self);
         };
@@ -47,8 +47,13 @@ impl Session {
         Err(refusal.into())
     }
 
+    /// Whether the daemon is known to report and enforce risks. relupd 0.6.0 does not, and does not send its version.
+    pub(crate) const fn reports_risks(&self) -> bool {
+        self.daemon_version.is_some()
+    }
+
     /// The daemon's version, if it can be known. Over a network, this costs a request only if the daemon does not send it.
-    async fn find_version(&self) -> Result<Option<String>, ServerError> {
+    async fn find_version(&mut self) -> Result<Option<String>, ServerError> {
         let sent = match self.target {
             Target::Remote(_) => self.daemon_version.clone(),
             Target::Socket(_) => {
@@ -58,6 +63,7 @@ impl Session {
                 sent_with(&result)
             }
         };
+        self.daemon_version.clone_from(&sent);
         if sent.is_some() {
             return Ok(sent);
         }

@@ -1,17 +1,23 @@
 //! Does what the buttons ask for. The daemon checks the operator's role.
 
 use crate::connection::{Session, answer, present};
-use crate::rollout::skip::SkipArgs;
+use crate::hosts::drain;
+use crate::prompt::risk::{Consent, UNCHANGED};
+use crate::rollout::plan::unreported_risks;
+use crate::rollout::recent::Recent;
+use crate::rollout::start::{self, Override};
 use crate::view::plan::destination;
 use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 
-/// `seen` is the version that the operator agreed to roll back to. Returns the page to show next, or nothing.
+/// `seen` is the version that the operator agreed to roll back to. A risk that `consent` lacks is an error, which the
+/// page turns into a second question. Returns the page to show next, or nothing.
 pub(super) async fn perform(
     session: &Session,
     action: &str,
     target: String,
     seen: &str,
+    mut consent: Consent,
 ) -> anyhow::Result<String> {
     let (mut rollouts, rollout) = (session.rollouts(), target.clone());
     match action {
@@ -23,21 +29,25 @@ pub(super) async fn perform(
             answer(rollouts.abort_rollout(request).await)?;
         }
         "drain" => {
-            answer(
-                session.nodes().drain_node(v1::DrainNodeRequest { node: target, ..Default::default() }).await,
-            )?;
+            drain::start(session, v1::DrainNodeRequest { node: target, ..Default::default() }, &mut consent)
+                .await?;
         }
         "undrain" => {
             drop(answer(session.nodes().undrain_node(v1::UndrainNodeRequest { node: target }).await)?)
         }
-        "rollback" => return roll_back(session, target, seen).await,
-        "restart" => return restart(session, target).await,
+        "rollback" => return roll_back(session, target, seen, consent).await,
+        "restart" => return restart(session, target, consent).await,
         other => bail!("unknown action {other:?}"),
     }
     Ok(String::new())
 }
 
-async fn roll_back(session: &Session, app: String, seen: &str) -> anyhow::Result<String> {
+async fn roll_back(
+    session: &Session,
+    app: String,
+    seen: &str,
+    mut consent: Consent,
+) -> anyhow::Result<String> {
     let request = v1::CreatePlanRequest {
         app,
         goal: v1::PlanGoal::Earlier.into(),
@@ -50,28 +60,24 @@ async fn roll_back(session: &Session, app: String, seen: &str) -> anyhow::Result
         "nothing was changed: the app's history has changed, and a rollback would now take {}",
         destination(&plan)
     );
-    start(session, plan).await
+    if !session.reports_risks() {
+        let risks = unreported_risks(&plan, Recent::read(session, &plan.app).await.as_ref());
+        consent.obtain(session.format, &risks, UNCHANGED).await?;
+    }
+    start(session, plan, consent).await
 }
 
-/// The dashboard cannot ask a second question, so it leaves a risky restart to the command line.
-async fn restart(session: &Session, app: String) -> anyhow::Result<String> {
+async fn restart(session: &Session, app: String, consent: Consent) -> anyhow::Result<String> {
     let request = v1::CreatePlanRequest {
         app,
         goal: v1::PlanGoal::Restart.into(),
         unchecked: true,
         ..Default::default()
     };
-    let created = answer(session.plans().create_plan(request).await)?;
-    let plan = present(created.plan)?;
-    if let Some(risk) = SkipArgs::default().risks(&plan, &created.unconfirmed_skips).into_iter().next() {
-        let hint = format!("to continue anyway, run `relupctl restart {}` with `{}`", plan.app, risk.flags);
-        return Err(risk.what.context("nothing was changed").with_hint(hint).into());
-    }
-    start(session, plan).await
+    start(session, present(answer(session.plans().create_plan(request).await)?.plan)?, consent).await
 }
 
-async fn start(session: &Session, plan: v1::Plan) -> anyhow::Result<String> {
-    let request = v1::StartRolloutRequest { plan_id: plan.id, ..Default::default() };
-    let started = present(answer(session.rollouts().start_rollout(request).await)?.rollout)?;
+async fn start(session: &Session, plan: v1::Plan, mut consent: Consent) -> anyhow::Result<String> {
+    let started = start::request(session, plan.id, Override::default(), &mut consent).await?;
     Ok(format!("rollouts/{}", present(started.summary)?.id))
 }

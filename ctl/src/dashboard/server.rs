@@ -7,18 +7,26 @@ use super::pages::Page;
 use super::title::Title;
 use crate::connection::Session;
 use crate::error::describe;
+use crate::error::exit::ServerError;
 use crate::output::with_hints;
+use crate::prompt::risk::Consent;
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::header::CONTENT_TYPE;
-use axum::http::{HeaderValue, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response, Sse};
 use axum::routing::{get, post};
 use futures::StreamExt as _;
+use relupd_core::Message;
+use relupd_proto::api::v1;
+use serde_json::json;
 use std::sync::Arc;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
+
+/// The header with the names of the risks that the operator has agreed to.
+const ACCEPTED_RISKS: &str = "accepted-risks";
 
 /// They hold no data, so they need no session.
 const ASSETS: [(&str, &str, &str); 4] = [
@@ -87,16 +95,32 @@ async fn title(State(server): State<Server>) -> Result<String, StatusCode> {
         server.lost.notify_one();
         return Err(StatusCode::BAD_GATEWAY);
     };
-    Ok(serde_json::json!(title).to_string())
+    Ok(json!(title).to_string())
 }
 
-/// Responds with the page to show next, if any.
+/// Responds with the page to show next, if any. Until the request accepts its risks, it responds with those as JSON.
 async fn act(
     State(server): State<Server>,
     Path((action, target)): Path<(String, String)>,
+    headers: HeaderMap,
     seen: String,
 ) -> Result<String, (StatusCode, String)> {
     let session = server.sessions.borrow().clone();
-    let done = actions::perform(&session, &action, target, &seen).await;
-    done.map_err(|error| (StatusCode::CONFLICT, with_hints(&describe(&error).line())))
+    let mut consent = Consent::default();
+    consent.accept(
+        headers
+            .get(ACCEPTED_RISKS)
+            .and_then(|names| names.to_str().ok())
+            .unwrap_or_default()
+            .split_whitespace(),
+    );
+    let done = Box::pin(actions::perform(&session, &action, target, &seen, consent)).await;
+    done.map_err(|error| match error.downcast_ref::<ServerError>().filter(|refusal| !refusal.risks.is_empty()) {
+        Some(ServerError { risks, .. }) => {
+            // Their hints are for the command line.
+            let shown = |risk: &v1::Risk| json!({ "name": risk.name, "text": Message::from_line(&risk.text).text });
+            (StatusCode::PRECONDITION_REQUIRED, serde_json::Value::from_iter(risks.iter().map(shown)).to_string())
+        }
+        None => (StatusCode::CONFLICT, with_hints(&describe(&error).line())),
+    })
 }

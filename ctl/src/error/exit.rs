@@ -1,8 +1,9 @@
 //! Exit codes, and the errors of daemons.
 
 use super::{private_keys, suggestions};
+use relupd_core::risk::RiskKind;
 use relupd_core::{Message, message};
-use relupd_proto::api::v1::Phase;
+use relupd_proto::api::v1::{self, Phase};
 use std::error::Error as _;
 use std::iter::successors;
 use tonic::Status;
@@ -64,7 +65,7 @@ pub(crate) const CERTIFICATE_REFUSED: &str = "certificate-refused";
 /// rustls writes this before the name of a TLS alert.
 const ALERT: &str = "received fatal alert: ";
 
-/// An error returned by a daemon, or a broken connection to it.
+/// An error returned by a daemon, a broken connection to it, or a refusal that relupctl makes in its place.
 #[derive(Debug, thiserror::Error, miette::Diagnostic)]
 #[error("{message}")]
 #[diagnostic(forward(message))]
@@ -72,9 +73,18 @@ pub(crate) struct ServerError {
     /// `None` if no daemon responded.
     pub(crate) code: Option<String>,
     pub(crate) message: Message,
+    /// What the request would have to accept.
+    pub(crate) risks: Vec<v1::Risk>,
 }
 
 impl ServerError {
+    /// A refusal for risks, with the code that a daemon gives it.
+    pub(crate) fn of_risks(message: Message, risks: Vec<v1::Risk>) -> Self {
+        let quorum = RiskKind::CostsQuorum.name();
+        let code = if risks.iter().any(|risk| risk.name == quorum) { quorum } else { "risk" };
+        Self { code: Some(code.to_owned()), message, risks }
+    }
+
     /// Whether the connection broke. The request may still have taken effect.
     pub(crate) const fn is_lost(&self) -> bool {
         self.code.is_none()
@@ -99,12 +109,19 @@ impl From<Status> for ServerError {
             if status.code() == tonic::Code::PermissionDenied {
                 suggestions::mark_refusal(&message);
             }
-            return Self { code, message };
+            let mut risks = relupd_proto::risks::of(&status);
+            // A 0.6.0 daemon reports this risk only by its code.
+            let quorum = RiskKind::CostsQuorum;
+            if risks.is_empty() && code.as_deref() == Some(quorum.name()) {
+                let (name, flags) = (quorum.name().to_owned(), quorum.flag().to_owned());
+                risks.push(v1::Risk { name, text: message.line(), flags });
+            }
+            return Self { code, message, risks };
         }
         if let Some(alert) = alert(&status) {
             let message = refusal(&alert);
             suggestions::mark_refusal(&message);
-            return Self { code: Some(CERTIFICATE_REFUSED.to_owned()), message };
+            return Self { code: Some(CERTIFICATE_REFUSED.to_owned()), message, risks: Vec::new() };
         }
         let message = match status.code() {
             // With TLS 1.3, a client only learns after the handshake that its certificate was rejected.
@@ -115,7 +132,7 @@ impl From<Status> for ServerError {
             // The connection broke, or something that is not relupd answered.
             code => message!("no response from the daemon ({code}): {}", status.message()),
         };
-        Self { code, message }
+        Self { code, message, risks: Vec::new() }
     }
 }
 

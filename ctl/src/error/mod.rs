@@ -9,6 +9,7 @@ use miette::Diagnostic;
 use private_keys::masked;
 use relupd_core::Message;
 use relupd_core::spec::InvalidSecret;
+use relupd_proto::api::v1;
 use relupd_release::archive::ArchiveError;
 use relupd_release::manifest::ManifestError;
 use relupd_release::package::PackageError;
@@ -78,13 +79,15 @@ pub(crate) fn json(error: &anyhow::Error) -> String {
         message: String,
         #[serde(skip_serializing_if = "Vec::is_empty")]
         hints: Vec<String>,
+        #[serde(skip_serializing_if = "<[_]>::is_empty")]
+        risks: &'a [v1::Risk],
     }
-    let code = error.chain().find_map(|link| link.downcast_ref::<ServerError>());
-    let code = code.and_then(|error| error.code.as_deref()).unwrap_or("error");
+    let refusal = error.chain().find_map(|link| link.downcast_ref::<ServerError>());
+    let code = refusal.and_then(|error| error.code.as_deref()).unwrap_or("error");
+    let risks = refusal.map(|error| error.risks.as_slice()).unwrap_or_default();
     let message = describe(error);
-    let printed = Printed {
-        error: Body { code, message: message.line(), hints: message.hints().map(on_this_cluster).collect() },
-    };
+    let hints = message.hints().map(on_this_cluster).collect();
+    let printed = Printed { error: Body { code, message: message.line(), hints, risks } };
     serde_json::to_string(&printed).unwrap_or_else(|_| message.line())
 }
 

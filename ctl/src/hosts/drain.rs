@@ -1,9 +1,11 @@
-//! Finds the apps that a drain takes down, and waits for a drain to finish.
+//! Finds the apps that a drain takes down, starts it, and waits for it to finish.
 
 use crate::connection::{Session, answer, present};
 use crate::output::human;
+use crate::prompt::risk::{Consent, Risks, UNCHANGED};
 use crate::scope::time_limit;
 use relupd_core::bail;
+use relupd_core::risk::{Risk, RiskKind};
 use relupd_proto::api::v1;
 use relupd_proto::downtime::Downtime;
 use std::time::Duration;
@@ -19,6 +21,26 @@ pub(crate) async fn apps_that_need(node: &str, session: &Session) -> anyhow::Res
         Some((app.name.clone(), app.downtime_without(&instance.node_id)?))
     };
     Ok(list.apps.iter().filter_map(downtime).collect())
+}
+
+/// Drains a node, with the operator's consent to its risks.
+pub(crate) async fn start(
+    session: &Session,
+    request: v1::DrainNodeRequest,
+    consent: &mut Consent,
+) -> anyhow::Result<v1::Node> {
+    if !session.reports_risks() && !request.keep_apps {
+        let affected = apps_that_need(&request.node, session).await?;
+        let harms = Vec::from_iter(affected.iter().map(|(app, why)| why.harm(app)));
+        consent.obtain(session.format, &Risks::of(Risk::drains(&request.node, &harms)), UNCHANGED).await?;
+    }
+    let drain = |v1::Consent { accepted }| {
+        let accepts = |kind: RiskKind| accepted.iter().any(|name| name == kind.name());
+        let (force, allow_downtime) = (accepts(RiskKind::CostsQuorum), accepts(RiskKind::Downtime));
+        let request = v1::DrainNodeRequest { force, allow_downtime, ..request.clone() };
+        time_limit::call(session, async move { session.nodes().drain_node(request).await })
+    };
+    present(consent.send(session.format, UNCHANGED, drain).await?.node)
 }
 
 /// Waits until other nodes have taken over the node's raft role and its apps have stopped.

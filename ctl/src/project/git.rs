@@ -136,7 +136,12 @@ impl Git<'_> {
         Ok(self.ancestry(next, deployed) == Ancestry::Ancestor)
     }
 
-    fn is_shallow(self) -> bool {
+    /// The newest commit that both `HEAD` and this commit include. `None` if the checkout lacks it.
+    pub(crate) fn merge_base(self, id: &str) -> Option<String> {
+        is_id(id).then(|| self.run(&["merge-base", id, "HEAD"]).ok())?
+    }
+
+    pub(crate) fn is_shallow(self) -> bool {
         !self.run(&["rev-parse", "--is-shallow-repository"]).is_ok_and(|text| text == "false")
     }
 

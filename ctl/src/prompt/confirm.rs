@@ -2,7 +2,7 @@
 
 use crate::error::exit::ServerError;
 use crate::output::{OutputFormat, printable};
-use relupd_core::{Message, bail, ensure};
+use relupd_core::{Message, bail};
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 /// The daemon's error code for a change that would leave too few voters.
@@ -48,12 +48,4 @@ pub(crate) fn is_interactive(format: OutputFormat) -> bool {
         && io::stdin().is_terminal()
         && io::stdout().is_terminal()
         && io::stderr().is_terminal()
-}
-
-/// Asks a person whether to continue. A script continues without a question.
-pub(crate) async fn confirm_if_interactive(format: OutputFormat, question: &str) -> anyhow::Result<()> {
-    if is_interactive(format) {
-        ensure!(agrees(format!("{question} [y/N] ")).await?, "cancelled; nothing was changed");
-    }
-    Ok(())
 }

@@ -3,9 +3,9 @@
 use crate::connection::{Session, answer};
 use crate::output::human;
 use crate::project::git::{Ancestry, Git};
-use crate::prompt::risk::Risk;
 use crate::view::rollout::CLUSTER;
 use relupd_core::ids::AppName;
+use relupd_core::risk::{Risk, RiskKind};
 use relupd_core::{Message, ensure, message};
 use relupd_proto::api::v1;
 use std::time::Duration;
@@ -83,15 +83,20 @@ impl Deployed {
         Ok(Self { app, revision: history.into_iter().next(), last: completed.into_iter().next(), rollback })
     }
 
-    /// Warns if `version` was rolled back. The checkout still has it, so a deploy for a new secret would bring it back.
-    pub(crate) fn undoes_rollback(&self, version: &str) -> Option<Message> {
+    /// The risk of a `version` that was rolled back. Only a 0.6.0 daemon leaves this to relupctl.
+    pub(crate) fn undoes_rollback(&self, version: &str) -> Option<Risk> {
         let rollback =
             self.rollback.as_ref().filter(|rollback| rollback.undone.iter().any(|one| one == version))?;
         let v1::RolloutSummary { id, app, started_by, .. } = &rollback.rollout;
-        Some(message!(
-            "{started_by} rolled back {version} in rollout {id}, and this deploys it again";
-            hint: "revert or fix its commit first; to apply only new secrets, run `relupctl plan {app}`"
-        ))
+        Some(Risk::rolled_back(app, version, started_by, id))
+    }
+
+    /// The risk of replacing a colleague's uncommitted changes with `version`, likewise for a 0.6.0 daemon.
+    pub(crate) fn uncommitted_work(&self, version: &str, caller: &v1::GetCallerResponse) -> Option<Risk> {
+        let revision =
+            self.revision.as_ref().filter(|revision| !revision.by.is_empty() && !is_by(revision, caller))?;
+        let is_replaced = self.commit()?.dirty && revision.version != version;
+        is_replaced.then(|| Risk::uncommitted_work(&revision.by, &revision.version))
     }
 
     /// What another command has deployed, rolled back or applied since `earlier`. A restart or a catch-up is no change.
@@ -114,10 +119,8 @@ impl Deployed {
             (Some(app), Some(before), None) if app.spec == before.spec => return None,
             (Some(app), _, None) => format!("the spec of {} was changed", app.name),
         };
-        Some(Risk {
-            what: message!("{change} after this command began, and this deploy may undo that"),
-            flags: "--force".to_owned(),
-        })
+        let what = message!("{change} after this command began, and this deploy may undo that");
+        Some(Risk::new(RiskKind::ConcurrentChange, what))
     }
 
     pub(crate) fn commit(&self) -> Option<&v1::Commit> {
@@ -132,21 +135,12 @@ impl Deployed {
         is_deploy && self.commit() != earlier.commit() && self.commit().is_some_and(is_included)
     }
 
-    /// Warns if `next` may lack something that is deployed. `caller` is the operator who deploys it.
-    pub(crate) fn missing_work(
-        &self,
-        git: Git<'_>,
-        next: &v1::Commit,
-        caller: &v1::GetCallerResponse,
-    ) -> Option<Message> {
-        let deployed = self.app.as_ref()?.commit.as_ref()?;
-        let colleague =
-            self.revision.as_ref().filter(|revision| !is_by(revision, caller)).map(|revision| &revision.by);
+    /// Warns if `next` may lack something that is deployed. That is no risk, because every rebase and squash looks like it.
+    pub(crate) fn missing_work(&self, git: Git<'_>, next: &v1::Commit) -> Option<Message> {
+        let deployed = self.commit()?;
         let shown = human::commit(deployed);
         match git.ancestry(&deployed.id, &next.id) {
-            Ancestry::Ancestor => colleague.filter(|by| deployed.dirty && !by.is_empty()).map(|by| {
-                message!("{by} deployed changes that were not committed, so this may undo them: {shown}")
-            }),
+            Ancestry::Ancestor => None,
             Ancestry::Unrelated => Some(message!(
                 "the deployed commit is not an ancestor of this one, so this may undo it: {shown}"
             )),
@@ -223,7 +217,7 @@ mod tests {
         let mut after_rollback = deployed("1", "r3", "a");
         let rollout = after_rollback.last.clone().unwrap();
         after_rollback.rollback = Some(Rollback { rollout, undone: vec!["2".to_owned()] });
-        let warning = after_rollback.undoes_rollback("2").unwrap().text;
+        let warning = after_rollback.undoes_rollback("2").unwrap().what.text;
         assert_eq!(warning, "ci rolled back 2 in rollout r3, and this deploys it again");
         assert!(after_rollback.undoes_rollback("3").is_none());
     }
@@ -252,9 +246,11 @@ mod tests {
     fn uncommitted_changes_of_a_colleague_are_pointed_out() {
         let commit = v1::Commit { id: "9f2c1ab".to_owned(), dirty: true, ..Default::default() };
         let mut now = deployed("1", "r1", "a");
-        now.app.as_mut().unwrap().commit = Some(commit.clone());
-        let warning = |name| now.missing_work(Git("/".as_ref()), &commit, &caller(name, None));
-        assert!(warning("laptop").unwrap().text.starts_with("ci deployed changes that were not committed"));
+        now.app.as_mut().unwrap().commit = Some(commit);
+        let warning = |name| now.uncommitted_work("2", &caller(name, None));
+        assert!(
+            warning("laptop").unwrap().what.text.starts_with("ci deployed changes that were not committed")
+        );
         assert_eq!(warning("ci"), None);
     }
 

@@ -1,10 +1,15 @@
 //! Creates a plan, and waits for its preflight checks.
 
+use super::recent::Recent;
+use super::start::PlanRiskArgs;
 use crate::connection::{Session, answer, present};
 use crate::error::exit::Exit;
 use crate::error::{Context as _, describe};
 use crate::output::human;
+use crate::prompt::risk::{Consent, Risks};
 use crate::view::plan::{plan_text, would_be_refused};
+use crate::view::risks::flags;
+use relupd_core::risk::Risk;
 use relupd_core::{Message, bail, message};
 use relupd_proto::api::v1;
 use std::pin::pin;
@@ -23,10 +28,24 @@ pub(crate) async fn show(
     session: &Session,
 ) -> anyhow::Result<Exit> {
     let (created, incomplete) = create(request, session).await?;
-    let plan = present(created.plan)?;
+    let mut plan = present(created.plan)?;
+    if !session.reports_risks() && plan.goal() == v1::PlanGoal::Earlier {
+        let recent = Recent::read(session, &plan.app).await;
+        plan.risks = unreported_risks(&plan, recent.as_ref()).found;
+    }
     session.format.print(&plan, |plan| plan_text(plan, session.verbose))?;
     session.format.note(incomplete.unwrap_or_else(|| next_command(&plan, command)));
     Ok(Exit::Done)
+}
+
+/// The risks of a rollback, for a 0.6.0 daemon, which reports none.
+pub(crate) fn unreported_risks(plan: &v1::Plan, recent: Option<&Recent>) -> Risks {
+    let risks = [
+        recent.and_then(|recent| recent.undone_deploy(&plan.version)),
+        plan.migrations.as_ref().and_then(|found| Risk::crosses_migration(&plan.version, &found.kept)),
+        plan.rollback_settings.as_ref().and_then(|found| Risk::restores_secrets(&found.restored_secrets)),
+    ];
+    Risks::of(risks.into_iter().flatten())
 }
 
 /// Creates a plan and waits for its preflight checks. Also returns why some of them did not complete.
@@ -97,12 +116,18 @@ async fn complete(session: &Session, plan: &mut v1::Plan) -> anyhow::Result<()> 
 }
 
 fn next_command(plan: &v1::Plan, command: &str) -> Message {
+    let open = PlanRiskArgs::default().offered_in(Consent::default()).open(&plan.risks);
+    let accepted = human::prefixed(" ", &flags(&open));
     if would_be_refused(plan) {
         message!("no changes made"; hint: "fix the failed checks, then run `{command}` again")
     } else if !plan.restriction.is_empty() {
-        Message::join(["no changes made".into(), Message::from_line(&plan.restriction)], "; ")
-            .with_hint(format!("wait, or run `relupctl rollout start {} --override REASON`", plan.id))
+        Message::join(["no changes made".into(), Message::from_line(&plan.restriction)], "; ").with_hint(
+            format!("wait, or run `relupctl rollout start {}{accepted} --override REASON`", plan.id),
+        )
     } else {
-        message!("no changes made yet; start the rollout with `relupctl rollout start {} --watch`", plan.id)
+        message!(
+            "no changes made yet; start the rollout with `relupctl rollout start {}{accepted} --watch`",
+            plan.id
+        )
     }
 }

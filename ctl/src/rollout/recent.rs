@@ -7,7 +7,8 @@ use crate::scope::time_limit;
 use crate::view::app::versions;
 use crate::view::rollout::CLUSTER;
 use crate::view::site::healthy_instances;
-use relupd_core::{Message, message};
+use relupd_core::message;
+use relupd_core::risk::Risk;
 use relupd_proto::api::v1;
 use std::time::Duration;
 
@@ -77,8 +78,8 @@ impl Recent {
         self.named(&self.app.current)
     }
 
-    /// Says so if the newest deploy never took effect. A rollback then removes the good revision before it.
-    pub(crate) fn undone_deploy(&self) -> Option<Message> {
+    /// The risk of a rollback to `target` if the newest deploy never took effect. Only a 0.6.0 daemon leaves this to relupctl.
+    pub(crate) fn undone_deploy(&self, target: &str) -> Option<Risk> {
         let is_change =
             |one: &&v1::RolloutSummary| one.goal() != v1::PlanGoal::Restart && one.started_by != CLUSTER;
         let mut changes = self.rollouts.iter().filter(is_change);
@@ -91,12 +92,8 @@ impl Recent {
             v1::Phase::Held => "was halted, and never completed",
             _ => return None,
         };
-        Some(message!(
-            "the last deploy, rollout {} to {}, {outcome}. A rollback now also removes {}, which ran before it",
-            last.id,
-            last.version,
-            self.current()
-        ))
+        let failure = format!("the last deploy, rollout {} to {}, {outcome}", last.id, last.version);
+        Some(Risk::already_rolled_back(&failure, &self.app.current, target))
     }
 
     /// The last line of a rollout that has failed.
@@ -172,7 +169,7 @@ mod tests {
             });
             let recent =
                 Recent { app: v1::App::default(), history: Vec::new(), rollouts: rollouts.collect() };
-            assert_eq!(recent.undone_deploy().is_some(), is_undone, "{newest_first:?}");
+            assert_eq!(recent.undone_deploy("1").is_some(), is_undone, "{newest_first:?}");
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Decides whether a release's quarantine blocks a deploy.
 
 use crate::connection::{Session, answer};
-use crate::prompt::risk::Risk;
+use relupd_core::Message;
+use relupd_core::risk::{Risk, RiskKind};
 use relupd_proto::api::v1;
 
 /// Which quarantines the command line has agreed to lift.
@@ -18,13 +19,18 @@ pub(crate) async fn risk(
     release: &v1::Release,
     lifts: Lifts,
 ) -> anyhow::Result<Option<Risk>> {
-    let Some(risk) = Risk::of_quarantine(release) else { return Ok(None) };
+    if release.quarantined.is_empty() {
+        return Ok(None);
+    }
     let is_accepted = match lifts {
         Lifts::Nothing => false,
         Lifts::AfterHotUpgrade => cause(session, release).await?.is_some_and(|cause| failed_hot(&cause)),
         Lifts::Any => true,
     };
-    Ok((!is_accepted).then_some(risk))
+    let what = Message::from_line(&release.quarantined)
+        .with_hint(&release.quarantine_hint)
+        .context("this build is quarantined, because an earlier rollout of it failed");
+    Ok((!is_accepted).then(|| Risk::new(RiskKind::FailedRelease, what)))
 }
 
 /// The rollout that quarantined the release. The cluster keeps only the newest rollouts.

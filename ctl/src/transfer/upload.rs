@@ -8,7 +8,7 @@ use super::version::{Build, Choice, choose, retire, retire_foreign};
 use crate::connection::{Session, answer};
 use crate::error::Context as _;
 use crate::output::human;
-use crate::prompt::risk;
+use crate::prompt::risk::{Risks, refusal};
 use relupd_core::spec::AppSpec;
 use relupd_core::{ensure, message};
 use relupd_proto::api::v1;
@@ -97,7 +97,7 @@ pub(crate) async fn push(
         }
         // The build is about to get a new version, which no quarantine covers.
         if let Some(risk) = quarantine::risk(session, &release, lifts).await? {
-            return Err(risk::refusal(&[risk], "nothing was deployed"));
+            return Err(refusal(Risks::of([risk]).found, "nothing was deployed"));
         }
         retire(&mut catalog, &release.version);
     }

@@ -1,6 +1,6 @@
 //! What a deploy says before it asks.
 
-use super::{migrations, plan, plan_nodes};
+use super::{migrations, plan, plan_nodes, risks};
 use crate::output::{human, with_hints};
 use relupd_proto::api::v1;
 use serde::Serialize;
@@ -14,12 +14,16 @@ pub(crate) struct Preview {
     pub(crate) plan: Option<v1::Plan>,
     /// The keys in which the spec differs from the applied one.
     pub(crate) changed_keys: Vec<String>,
+    /// The names that the proxy no longer serves with the new spec.
+    pub(crate) dropped_domains: Vec<String>,
     pub(crate) warnings: Vec<String>,
+    /// Including those that a flag accepts.
+    pub(crate) risks: Vec<v1::Risk>,
 }
 
 /// `app` is the app before the deploy.
 pub(crate) fn preview(
-    Preview { plan, changed_keys, warnings, .. }: &Preview,
+    Preview { plan, changed_keys, dropped_domains, warnings, risks, .. }: &Preview,
     app: Option<&v1::App>,
     verbose: bool,
 ) -> String {
@@ -57,7 +61,9 @@ pub(crate) fn preview(
     if !changed_keys.is_empty() {
         lines.push(format!("spec changes: {}", changed_keys.join(", ")));
     }
+    lines.extend(risks::dropped_domains(dropped_domains));
     lines.extend(warnings.iter().map(|warning| format!("warning: {}", with_hints(warning))));
+    lines.extend(risks::lines(risks));
     lines.join("\n")
 }
 

@@ -1,6 +1,8 @@
 //! Names the migrations that a plan adds or leaves applied.
 
+use super::risks;
 use crate::output::human;
+use relupd_core::risk::RiskKind;
 use relupd_proto::api::v1;
 
 /// A first deploy can have hundreds. JSON lists them all.
@@ -14,7 +16,9 @@ pub(crate) fn plan_text(plan: &v1::Plan) -> Vec<String> {
         let unless_run = if plan.tasks.is_empty() { ", but no task will run" } else { "" };
         parts.push(format!("{count}{unless_run}: {}", file_names(&migrations.added)));
     }
-    parts.extend(kept_text(migrations).map(|text| format!("warning: {text}")));
+    if !risks::includes(&plan.risks, RiskKind::CrossesMigration) {
+        parts.extend(kept_text(migrations).map(|text| format!("warning: {text}")));
+    }
     parts
 }
 

@@ -21,6 +21,7 @@ pub(crate) mod release;
 pub(crate) mod release_details;
 pub(crate) mod release_diff;
 pub(crate) mod relup;
+pub(crate) mod risks;
 pub(crate) mod rollout;
 pub(crate) mod secret;
 pub(crate) mod settings;

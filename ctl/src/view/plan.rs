@@ -1,10 +1,9 @@
 //! Formats a plan.
 
 use super::checks::{Grouped, checks_text, reason_text};
-use super::plan_nodes;
+use super::{plan_nodes, risks};
 use crate::output::{human, table, with_hints};
 use relupd_core::checks::CheckName;
-use relupd_core::message;
 use relupd_proto::api::v1;
 use std::time::Duration;
 
@@ -16,11 +15,18 @@ pub(crate) fn cannot_be_hot(step: &v1::PlanStep) -> bool {
     step.method() == v1::Method::Hot && has(step, v1::CheckResult::NotHot)
 }
 
-/// The summary, then each node, then the check results.
+/// The summary, then each node, then the check results and the risks.
 pub(crate) fn plan_text(plan: &v1::Plan, verbose: bool) -> String {
     let head = verdicts(&plan.steps).into_iter().chain([headline(plan)]).collect::<Vec<_>>().join("\n");
     let table = (!plan.steps.is_empty()).then(|| steps_table(&plan.steps));
-    [head].into_iter().chain(table).chain(details(plan, verbose)).collect::<Vec<_>>().join("\n\n")
+    let harms = risks::dropped_domains(&plan.dropped_domains).into_iter().chain(risks::lines(&plan.risks));
+    [head]
+        .into_iter()
+        .chain(table)
+        .chain(details(plan, verbose))
+        .chain(harms)
+        .collect::<Vec<_>>()
+        .join("\n\n")
 }
 
 /// The reasons for restarts, what else the rollout does, and the check results.
@@ -104,19 +110,12 @@ pub(crate) fn passed_over(plan: &v1::Plan) -> Option<String> {
     human::list("skipped revisions", plan.passed_over.iter().map(revision_text))
 }
 
-/// The settings that a rollback restores and keeps, as lines that may have a hint.
+/// The settings that a rollback restores and keeps. The secrets that it restores are among its risks.
 pub(crate) fn rollback_settings(plan: &v1::Plan) -> Vec<String> {
-    let Some(v1::RollbackSettings { restored_secrets, restored, kept }) = &plan.rollback_settings else {
+    let Some(v1::RollbackSettings { restored, kept, .. }) = &plan.rollback_settings else {
         return Vec::new();
     };
     let mut lines = Vec::new();
-    if !restored_secrets.is_empty() {
-        let warning = message!(
-            "warning: these secrets go back to their earlier values: {}", restored_secrets.join(", ");
-            hint: "if one of those has been revoked or has leaked, add --keep-settings to roll back only the code"
-        );
-        lines.push(warning.line());
-    }
     if !restored.is_empty() {
         lines.push(format!("these settings go back too: {}", restored.join(", ")));
     }

@@ -21,6 +21,7 @@ pub mod message;
 pub mod method;
 pub mod notify;
 pub mod replacement;
+pub mod risk;
 pub mod rollout;
 pub mod route;
 #[cfg(any(test, feature = "testing"))]

@@ -172,6 +172,7 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
             }],
         },
         upgrade: UpgradePolicy {
+            branches: false,
             explicit: ExplicitRefusals::default(),
             gates: None,
             window: Default::default(),
@@ -225,6 +226,7 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
         memory_max: None,
         min_healthy: None,
         restart_stuck: false,
+        authors: Default::default(),
         distribution: Box::default(),
         listen: None,
         proxy: None,

@@ -6,10 +6,12 @@ use crate::releases::RequestError;
 use crate::store::StoreError;
 use relupd_core::duration;
 use relupd_core::ids::NodeId;
+use relupd_core::risk::{Risk, RiskKind};
 use relupd_core::state::ClusterState;
 use relupd_core::state::node::Role;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::{Message, words};
+use relupd_proto::api::v1;
 use relupd_raft::{ProposeError, ReadError};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -41,7 +43,24 @@ pub(crate) fn refused(message: impl Into<Message>) -> Status {
 
 /// The request would leave too few voters for a quorum, so the caller has to force it.
 pub(crate) fn costs_quorum(message: impl Into<Message>) -> Status {
-    status(Code::FailedPrecondition, "costs-quorum", message)
+    let risk = Risk::new(RiskKind::CostsQuorum, message);
+    risky(risk.what.clone(), &[risk])
+}
+
+/// The request does not accept these risks.
+pub(crate) fn risky(message: Message, risks: &[Risk]) -> Status {
+    let costs_quorum = risks.iter().any(|risk| risk.kind == RiskKind::CostsQuorum);
+    let code = if costs_quorum { RiskKind::CostsQuorum.name() } else { "risk" };
+    relupd_proto::risks::attached(&status(Code::FailedPrecondition, code, message), shown_risks(risks))
+}
+
+pub(crate) fn shown_risks(risks: &[Risk]) -> Vec<v1::Risk> {
+    let shown = |Risk { kind, what, flags }: &Risk| v1::Risk {
+        name: kind.name().to_owned(),
+        text: what.line(),
+        flags: flags.clone(),
+    };
+    risks.iter().map(shown).collect()
 }
 
 /// The node would keep running its apps after its removal, so the caller has to drain it first.

@@ -59,17 +59,6 @@ pub(super) fn reconcile(
     Ok(warnings)
 }
 
-/// A spec from before the site was made private would open it unnoticed.
-pub(super) fn privacy_warning(applied: Option<&AppSpec>, spec: &AppSpec) -> Option<Message> {
-    let is_private = |spec: &AppSpec| spec.proxy.as_ref().is_some_and(|proxy| proxy.is_private());
-    (applied.is_some_and(is_private) && !is_private(spec)).then(|| {
-        message!(
-            "the site of {} is no longer private with this spec", spec.name;
-            hint: "to keep it private, set `proxy.allow` or `proxy.password`"
-        )
-    })
-}
-
 pub(super) fn services(spec: &AppSpec) -> BTreeMap<String, SocketAddr> {
     spec.proxy.as_ref().map(|proxy| proxy.services.clone()).unwrap_or_default()
 }
@@ -100,16 +89,14 @@ mod tests {
     }
 
     #[test]
-    fn only_an_admin_can_open_a_private_service_and_is_warned() {
+    fn only_an_admin_can_open_a_private_service() {
         let private = spec(&WITH_SERVICE.replace("ports =", "allow = ['10.0.0.0/8'], ports ="));
         for lines in [PLAIN, WITH_SERVICE] {
             let refusal = reconcile(Some(&private), &mut spec(lines), false).unwrap_err();
             assert!(refusal.text.contains("protect the service b.org"), "{lines}");
             assert!(reconcile(Some(&private), &mut spec(lines), true).is_ok());
-            assert!(privacy_warning(Some(&private), &spec(lines)).is_some());
         }
         assert_eq!(reconcile(Some(&private), &mut private.clone(), false), Ok(Vec::new()));
-        assert_eq!(privacy_warning(Some(&private), &private), None);
     }
 
     #[test]

@@ -268,6 +268,5 @@ pub(crate) fn spec(
         .map_err(|problem| invalid(problem.context("upgrade.window")))?;
     let mut warnings = spec.ignored_settings();
     warnings.extend(of_services.iter().map(Message::line));
-    warnings.extend(published::privacy_warning(applied, &spec).as_ref().map(Message::line));
     Ok((spec, warnings))
 }

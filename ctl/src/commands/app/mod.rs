@@ -19,14 +19,17 @@ use crate::error::Context as _;
 use crate::error::exit::Exit;
 use crate::files;
 use crate::output::human;
-use crate::prompt::confirm::{confirm_if_interactive, confirmed};
+use crate::prompt::confirm::confirmed;
+use crate::prompt::risk::{Consent, Risks, UNCHANGED};
 use crate::rollout::plan;
-use crate::rollout::start::Override;
-use crate::rollout::unreviewed::{Consent, plan_and_start, start_with_consent};
+use crate::rollout::start::{Override, apply_spec};
+use crate::rollout::unreviewed::{UnreviewedArgs, plan_and_start, start_with_consent};
 use crate::scope::{Scope, time_limit};
 use crate::view::app::{app_text, apps_table};
+use crate::view::risks;
 use crate::view::settings::{change_text, diff_hints, diff_text, history_text};
 use clap::Subcommand;
+use relupd_core::risk::{ALLOW_DOWNTIME, ALLOW_PUBLIC, FORCE, Risk};
 use relupd_core::spec::ServiceKind;
 use relupd_core::{Message, bail};
 use relupd_proto::api::v1;
@@ -56,6 +59,12 @@ pub(crate) enum DaemonCommand {
     Apply {
         /// Spec file, in TOML
         file: PathBuf,
+        /// Apply it even if it drops a domain or a key that somebody else added
+        #[arg(long)]
+        force: bool,
+        /// Apply it even if a private site becomes public
+        #[arg(long)]
+        allow_public: bool,
     },
     /// List apps and their running versions
     ///
@@ -212,7 +221,10 @@ pub(crate) enum DaemonCommand {
     Stop {
         /// Name of the app
         app: String,
-        /// Do not ask for confirmation on a terminal
+        /// Stop it even if it is serving
+        #[arg(long)]
+        allow_downtime: bool,
+        /// Never ask; fail instead if another flag is needed to continue
         #[arg(long, short)]
         yes: bool,
     },
@@ -243,13 +255,10 @@ pub(crate) struct RestartArgs {
     /// Restart only on this node (name or ID)
     #[arg(long)]
     node: Option<String>,
-    /// Watch the rollout until it finishes [default on a terminal]
-    #[arg(long, short)]
-    watch: bool,
     #[command(flatten)]
     exception: Override,
     #[command(flatten)]
-    consent: Consent,
+    unreviewed: UnreviewedArgs,
 }
 
 // The commands that also work without `app`.
@@ -286,7 +295,7 @@ pub(crate) enum Shortcut {
     ///
     /// It keeps the current settings and secrets, and halts if a node does not become healthy. To apply new ones, run
     /// `relupctl deploy`. It is short for `relupctl app restart APP`.
-    #[command(after_long_help = "Example:\n  relupctl restart shop --watch")]
+    #[command(after_long_help = "Example:\n  relupctl restart shop")]
     Restart(RestartArgs),
 }
 
@@ -322,7 +331,11 @@ pub(crate) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
     let session = scope.connect().await?;
     let (format, mut apps) = (session.format, session.apps());
     match command {
-        DaemonCommand::Apply { file } => apply(&session, scope, &file).await?,
+        DaemonCommand::Apply { file, force, allow_public } => {
+            let consent =
+                Consent::new(format, false).with_flag(FORCE, force).with_flag(ALLOW_PUBLIC, allow_public);
+            apply(&session, scope, &file, consent).await?;
+        }
         DaemonCommand::List => {
             let list = answer(apps.list_apps(v1::ListAppsRequest {}).await)?;
             format.print(&list.apps, |apps| apps_table(apps))?;
@@ -354,10 +367,11 @@ pub(crate) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
             let started = answer(apps.start_app(v1::StartAppRequest { name: app }).await)?;
             print_request(&session, &present(started.app)?, "start")?;
         }
-        DaemonCommand::Restart(RestartArgs { app, run_tasks, node, watch, exception, consent }) => {
+        DaemonCommand::Restart(RestartArgs { app, run_tasks, node, exception, unreviewed }) => {
             let (goal, node) = (v1::PlanGoal::Restart.into(), node.unwrap_or_default());
             let request = v1::CreatePlanRequest { app, goal, node, run_tasks, ..Default::default() };
-            return start_with_consent(request, session, watch, exception, consent).await;
+            let consent = Consent::new(format, unreviewed.yes);
+            return start_with_consent(request, session, exception, unreviewed, consent).await;
         }
         DaemonCommand::Adopt { app, watch, dry_run, exception } => {
             let again = format!("relupctl app adopt {app} --dry-run");
@@ -371,7 +385,9 @@ pub(crate) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
         DaemonCommand::Freeze { app, reason } => freeze::set(&session, app, reason).await?,
         DaemonCommand::Unfreeze { app } => freeze::set(&session, app, String::new()).await?,
         DaemonCommand::Maintenance { state, app } => maintenance::set(&session, app, state).await?,
-        DaemonCommand::Stop { app, yes } => stop(&session, app, yes).await?,
+        DaemonCommand::Stop { app, allow_downtime, yes } => {
+            stop(&session, app, Consent::new(format, yes).with_flag(ALLOW_DOWNTIME, allow_downtime)).await?;
+        }
         DaemonCommand::Remove { app, purge, yes } => remove(&session, app, purge, yes).await?,
     }
     Ok(Exit::Done)
@@ -384,9 +400,11 @@ struct AppliedSpec {
     app: v1::App,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     changes: Vec<v1::SpecChange>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    dropped_domains: Vec<String>,
 }
 
-async fn apply(session: &Session, scope: &Scope, file: &Path) -> anyhow::Result<()> {
+async fn apply(session: &Session, scope: &Scope, file: &Path, mut consent: Consent) -> anyhow::Result<()> {
     let is_project = scope.project.as_ref().is_some_and(|project| {
         std::path::absolute(file).is_ok_and(|file| file == project.path)
             && (!project.is_plain() || scope.global.target.local)
@@ -397,14 +415,15 @@ async fn apply(session: &Session, scope: &Scope, file: &Path) -> anyhow::Result<
     {
         scope.expect_app(name).with_context(|| format!("cannot apply {}", file.display()))?;
     }
-    let applied = session.apps().apply_app(v1::ApplyAppRequest { spec }).await;
-    let v1::ApplyAppResponse { app, unheeded, changes } =
-        answer(applied).with_context(|| file.display().to_string())?;
-    let applied = AppliedSpec { app: present(app)?, changes };
-    session.format.print(&applied, |AppliedSpec { app, changes }| {
+    let applied = apply_spec(session, &spec, &mut consent).await;
+    let v1::ApplyAppResponse { app, unheeded, changes, dropped_domains } =
+        applied.with_context(|| file.display().to_string())?;
+    let applied = AppliedSpec { app: present(app)?, changes, dropped_domains };
+    session.format.print(&applied, |AppliedSpec { app, changes, dropped_domains }| {
         let nodes = human::count(app.instances.len(), "node");
+        let changes = changes.iter().map(|change| change_text(change, &app.name));
         let changes: String =
-            changes.iter().map(|change| format!("\n{}", change_text(change, &app.name))).collect();
+            changes.chain(risks::dropped_domains(dropped_domains)).map(|line| format!("\n{line}")).collect();
         format!("spec applied to app {} ({nodes}){changes}", app.name)
     })?;
     unheeded.iter().for_each(|note| session.format.note(Message::from_line(note).context("note")));
@@ -417,19 +436,18 @@ async fn apply(session: &Session, scope: &Scope, file: &Path) -> anyhow::Result<
     Ok(())
 }
 
-async fn stop(session: &Session, name: String, yes: bool) -> anyhow::Result<()> {
-    let mut apps = session.apps();
-    let found = time_limit::call(session, apps.get_app(v1::GetAppRequest { name: name.clone() })).await?;
-    let app = present(found.app)?;
-    if app.should_run() && app.instances.iter().any(v1::Instance::may_be_serving) {
-        session.format.note(format!(
-            "warning: this stops every instance, so the site goes down until you run `relupctl app start {name}`"
-        ));
-        if !yes {
-            confirm_if_interactive(session.format, &format!("Stop {name}?")).await?;
-        }
+async fn stop(session: &Session, name: String, mut consent: Consent) -> anyhow::Result<()> {
+    if !session.reports_risks() {
+        let request = v1::GetAppRequest { name: name.clone() };
+        let app = present(time_limit::call(session, session.apps().get_app(request)).await?.app)?;
+        let risk = (app.may_be_serving() && app.rollout.is_empty()).then(|| Risk::stops_app(&name));
+        consent.obtain(session.format, &Risks::of(risk), UNCHANGED).await?;
     }
-    let stopped = time_limit::call(session, apps.stop_app(v1::StopAppRequest { name })).await?;
+    let stop = |consent| {
+        let request = v1::StopAppRequest { name: name.clone(), consent: Some(consent) };
+        time_limit::call(session, async move { session.apps().stop_app(request).await })
+    };
+    let stopped = consent.send(session.format, UNCHANGED, stop).await?;
     print_request(session, &present(stopped.app)?, "stop")
 }
 

@@ -24,12 +24,15 @@ pub(crate) struct UpgradeArgs {
     /// Stop after this many hosts; run the same command again to continue
     #[arg(long, value_name = "HOSTS")]
     limit: Option<usize>,
+    /// Upgrade even if that raises the format of an old cluster, which cannot be undone
+    #[arg(long)]
+    force: bool,
 }
 
 pub(super) async fn run(args: UpgradeArgs, mut session: Session) -> anyhow::Result<Exit> {
     let signer = Signer::open(&args.signer, session.target())?;
     let package = SignedPackage::read(&args.package, &signer)?;
     let timeout = session.timeout.unwrap_or(DEFAULT_TIMEOUT);
-    let upgrade = ClusterUpgrade { package, timeout, limit: args.limit };
+    let upgrade = ClusterUpgrade { package, timeout, limit: args.limit, force: args.force };
     if args.dry_run { upgrade.dry_run(&session).await } else { upgrade.run(&mut session).await }
 }

@@ -1,10 +1,12 @@
 //! The options of `relupctl deploy`.
 
 use crate::connection::shell_word;
+use crate::prompt::risk::Consent;
 use crate::rollout::skip::SkipArgs;
 use crate::rollout::start::Override;
 use crate::transfer::quarantine::Lifts;
 use clap::Args;
+use relupd_core::risk::{ALLOW_PUBLIC, FORCE, RETRY};
 use std::path::PathBuf;
 
 #[derive(Debug, Args)]
@@ -15,10 +17,10 @@ pub(crate) struct DeployArgs {
     /// Deploy the release that runs in this environment, without building
     #[arg(long, value_name = "ENV", conflicts_with = "local")]
     pub(super) from: Option<String>,
-    /// Do not ask for confirmation
+    /// Accept the plan without asking; a risk still needs its own flag
     #[arg(long, short)]
     pub(super) yes: bool,
-    /// Build, upload and show the plan, but change nothing that runs
+    /// Build, upload and show the plan and its risks, but change nothing that runs
     #[arg(long)]
     pub(super) dry_run: bool,
     /// Restart the app, even if a hot upgrade is possible
@@ -27,7 +29,7 @@ pub(crate) struct DeployArgs {
     /// Refuse to deploy unless the upgrade is hot
     #[arg(long)]
     pub(super) hot: bool,
-    /// Deploy the release even if it is quarantined, and lift the quarantine
+    /// Deploy the release even if it has failed or was rolled back, and lift its quarantine
     #[arg(long)]
     pub(super) retry: bool,
     /// Run the spec's tasks even if the rollout changes only settings, as after a move to a restored database
@@ -39,9 +41,12 @@ pub(crate) struct DeployArgs {
     /// Wait for a rollout that is in progress, instead of failing
     #[arg(long)]
     pub(super) wait: bool,
-    /// Continue even if somebody else deploys or rolls back while this command runs
+    /// Accept the risks that have no flag of their own, such as undoing somebody else's work
     #[arg(long)]
     pub(super) force: bool,
+    /// Deploy even if a private site becomes public
+    #[arg(long)]
+    allow_public: bool,
     #[command(flatten)]
     pub(super) skip: SkipArgs,
     #[command(flatten)]
@@ -49,6 +54,15 @@ pub(crate) struct DeployArgs {
 }
 
 impl DeployArgs {
+    /// Declares the flags that accept risks.
+    pub(super) fn offered_in(&self, consent: Consent) -> Consent {
+        let consent = self.skip.offered_in(consent);
+        consent
+            .with_flag(RETRY, self.retry)
+            .with_flag(FORCE, self.force)
+            .with_flag(ALLOW_PUBLIC, self.allow_public)
+    }
+
     pub(super) const fn lifts(&self) -> Lifts {
         match (self.retry, self.restart) {
             (true, _) => Lifts::Any,

@@ -2,7 +2,7 @@
 
 use super::address;
 use super::args::DeployArgs;
-use crate::prompt::risk::{self, Risk};
+use crate::prompt::risk::{Consent, Risks, refusal};
 use crate::rollout::deployed::Deployed;
 use crate::transfer::cookie;
 use crate::view::deploy::Preview;
@@ -21,15 +21,10 @@ pub(super) struct Facts {
     pub(super) release: v1::Release,
     /// It has no plan if no node would change.
     pub(super) planned: v1::CreatePlanResponse,
-    /// Somebody else changed the app during the build, and no flag accepts that.
-    pub(super) overtaken: Option<Risk>,
-    /// The release is quarantined, and no flag accepts that.
-    pub(super) quarantine: Option<Risk>,
+    pub(super) risks: Risks,
     pub(super) has_new_cookie: bool,
     /// The checkout may lack commits that are deployed.
     pub(super) missing_work: Option<Message>,
-    /// The spec undoes somebody else's changes.
-    pub(super) reverted_keys: Option<Message>,
     pub(super) incomplete_checks: Option<Message>,
     /// This machine has no HAProxy for `--local`.
     pub(super) missing_proxy: Option<Message>,
@@ -61,21 +56,19 @@ pub(super) fn decide(args: &DeployArgs, facts: &Facts) -> anyhow::Result<Decisio
     if args.dry_run || (planned.plan.is_none() && !changes_spec) {
         return Ok(Decision { next: Next::End, question: None });
     }
-    let mut risks = Vec::from_iter(facts.overtaken.iter().chain(&facts.quarantine).cloned());
     let next = match &planned.plan {
-        Some(plan) => {
-            risks.extend(args.skip.risks(plan, &planned.unconfirmed_skips));
-            Next::Start { plan: plan.id.clone(), changes_spec }
-        }
+        Some(plan) => Next::Start { plan: plan.id.clone(), changes_spec },
         None => Next::ApplySpec,
     };
-    if !args.yes {
-        return Ok(Decision { next, question: Some(risk::question(&risks)) });
-    }
-    if !risks.is_empty() {
-        return Err(risk::refusal(&risks, NOTHING));
-    }
-    Ok(Decision { next, question: None })
+    // The preview has listed the risks.
+    let open = args.offered_in(Consent::default()).open(&facts.risks.found);
+    let question = match (args.yes, open.is_empty()) {
+        (true, true) => None,
+        (true, false) => return Err(refusal(open, NOTHING)),
+        (false, true) => Some("Continue? [y/N] "),
+        (false, false) => Some("Continue despite the risk? [y/N] "),
+    };
+    Ok(Decision { next, question: question.map(str::to_owned) })
 }
 
 fn require_acceptable(args: &DeployArgs, plan: &v1::Plan) -> anyhow::Result<()> {
@@ -100,8 +93,6 @@ pub(super) fn preview(spec: &AppSpec, facts: &Facts) -> Preview {
     let own = [
         cookie::warning(spec, facts.has_new_cookie, &planned.changed_keys).map(Message::from),
         facts.missing_work.clone(),
-        facts.deployed.undoes_rollback(&facts.release.version),
-        facts.reverted_keys.clone(),
         facts.incomplete_checks.clone(),
         maintenance.map(|maintenance| Message::from_line(&maintenance.text)),
         facts.missing_proxy.clone(),
@@ -115,26 +106,9 @@ pub(super) fn preview(spec: &AppSpec, facts: &Facts) -> Preview {
         release: facts.release.clone(),
         plan: planned.plan.clone(),
         changed_keys: planned.changed_keys.clone(),
+        dropped_domains: planned.dropped_domains.clone(),
         warnings,
-    }
-}
-
-/// Returns the risk to ask about, if somebody else made `change` during the build. Fails if nobody will be asked.
-pub(super) fn overtaken(args: &DeployArgs, change: Option<Risk>) -> anyhow::Result<Option<Risk>> {
-    if args.force {
-        return Ok(None);
-    }
-    match change {
-        Some(risk) if args.yes && !args.dry_run => Err(risk::refusal(&[risk], NOTHING)),
-        change => Ok(change),
-    }
-}
-
-/// Returns the risk to ask about, if the release is quarantined. Fails if nobody will be asked.
-pub(super) fn quarantined(args: &DeployArgs, quarantine: Option<Risk>) -> anyhow::Result<Option<Risk>> {
-    match quarantine {
-        Some(risk) if args.yes || args.dry_run => Err(risk::refusal(&[risk], NOTHING)),
-        quarantine => Ok(quarantine),
+        risks: facts.risks.found.clone(),
     }
 }
 
@@ -165,6 +139,7 @@ mod tests {
     use super::*;
     use crate::error::describe;
     use clap::Parser;
+    use relupd_core::risk::{Risk, RiskKind};
 
     #[derive(Parser)]
     struct Line {
@@ -183,8 +158,8 @@ mod tests {
         relupd_core::spec::parse(&format!("name = 'shop'\n{text}")).unwrap()
     }
 
-    fn risk(flags: &str) -> Option<Risk> {
-        Some(Risk { what: format!("it needs {flags}").into(), flags: flags.to_owned() })
+    fn risks(kinds: &[RiskKind]) -> Risks {
+        Risks::of(kinds.iter().map(|kind| Risk::new(*kind, "harm")))
     }
 
     /// The facts of a plan that restarts one node.
@@ -219,19 +194,21 @@ mod tests {
 
     #[test]
     fn a_dry_run_ends_without_a_question_despite_risks() {
-        let facts = Facts { overtaken: risk("--force"), ..restart() };
+        let facts = Facts { risks: risks(&[RiskKind::FailedRelease]), ..restart() };
+        assert_eq!(preview(&spec(""), &facts).risks[0].name, "failed-release");
         for flags in ["--dry-run", "--dry-run --yes"] {
             assert_eq!(decide(&args(flags), &facts).unwrap(), Decision { next: Next::End, question: None });
         }
     }
 
     #[test]
-    fn yes_accepts_no_risk_but_a_question_lists_them() {
-        let mut facts = Facts { overtaken: risk("--force"), quarantine: risk("--retry"), ..restart() };
-        facts.planned.unconfirmed_skips.push("n2".into());
-        assert!(refusal(decide(&args("--yes"), &facts)).ends_with("`--force --retry --skip-node n2`"));
-        let question = decide(&args(""), &facts).unwrap().question.unwrap();
-        assert_eq!(question.matches("warning: ").count(), 3, "{question}");
+    fn yes_accepts_no_risk_but_the_flags_of_a_refusal_accept_all() {
+        let kinds = [RiskKind::ConcurrentChange, RiskKind::FailedRelease, RiskKind::PublicSite];
+        let facts = Facts { risks: risks(&kinds), ..restart() };
+        assert!(refusal(decide(&args("--yes"), &facts)).ends_with("`--force --retry --allow-public`"));
+        assert!(refusal(decide(&args("--yes --force --retry"), &facts)).ends_with("`--allow-public`"));
+        assert_eq!(decide(&args("--yes --force --retry --allow-public"), &facts).unwrap().question, None);
+        assert!(decide(&args(""), &facts).unwrap().question.unwrap().contains("despite the risk"));
     }
 
     #[test]
@@ -242,17 +219,6 @@ mod tests {
         facts.planned.plan.as_mut().unwrap().steps[0].preflight.get_or_insert_default().checks.push(failed);
         assert!(refusal(decide(&args("--dry-run"), &facts)).contains("the checks refuse"));
         assert!(refusal(decide(&args("--hot"), &facts)).contains("remove --hot to allow a restart"));
-    }
-
-    #[test]
-    fn a_risk_that_nobody_will_be_asked_about_stops_the_deploy_early() {
-        assert_eq!(overtaken(&args("--yes --force"), risk("--force")).unwrap(), None);
-        assert_eq!(overtaken(&args("--yes --dry-run"), risk("--force")).unwrap(), risk("--force"));
-        assert!(refusal(overtaken(&args("--yes"), risk("--force"))).ends_with("`--force`"));
-        assert_eq!(quarantined(&args(""), risk("--retry")).unwrap(), risk("--retry"));
-        for flags in ["--yes", "--dry-run"] {
-            assert!(refusal(quarantined(&args(flags), risk("--retry"))).ends_with("`--retry`"));
-        }
     }
 
     #[test]

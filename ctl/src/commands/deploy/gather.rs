@@ -3,18 +3,21 @@
 
 use super::args::DeployArgs;
 use super::decision::{self, Facts, NOTHING};
-use super::{address, only_newer, reverts, secrets};
+use super::risks::PlannedDeploy;
+use super::{address, only_newer, secrets};
 use crate::build::{self, reuse};
 use crate::connection::{Session, answer};
 use crate::error::Context as _;
 use crate::project::Selected;
 use crate::project::git::Git;
-use crate::prompt::risk;
+use crate::prompt::risk::{Risks, refusal};
 use crate::rollout::deployed::Deployed;
 use crate::rollout::plan;
 use crate::scope::Scope;
 use crate::transfer::push::Offer;
-use crate::transfer::{cookie, quarantine, upload};
+use crate::transfer::{cookie, upload};
+use crate::view;
+use relupd_core::risk::RiskKind;
 use relupd_core::spec::ExplicitRefusals;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::{Message, ensure};
@@ -73,11 +76,9 @@ pub(super) async fn facts(
         }
         change = change.filter(|_| !deployed.has_advanced_toward(&at_start, git, &next));
     }
-    let overtaken = decision::overtaken(args, change)?;
     let app = deployed.app.as_ref();
     let commit = deployed.commit();
-    let missing_work = source.commit().and_then(|next| deployed.missing_work(git, next, &caller));
-    let missing_work = missing_work.filter(|_| !builds || matches!(source, ReleaseSource::Offered(_)));
+    let next = source.commit().filter(|_| !builds || matches!(source, ReleaseSource::Offered(_))).cloned();
     let release = match source {
         ReleaseSource::Deployed(release) => *release,
         ReleaseSource::Offered(candidate) => {
@@ -87,7 +88,6 @@ pub(super) async fn facts(
             upload::push(session, spec, app, *candidate, origin, args.lifts(), &caller).await?
         }
     };
-    let quarantine = decision::quarantined(args, quarantine::risk(session, &release, args.lifts()).await?)?;
 
     let has_new_cookie = cookie::changes(session, spec, app, &release).await?;
     let method = decision::method(args, spec, has_new_cookie)?;
@@ -108,25 +108,28 @@ pub(super) async fn facts(
     });
     let (planned, incomplete_checks) = plan::create(request, session).await?;
 
-    let mut missing_proxy = None;
-    let mut reverted_keys = None;
-    if target.local {
-        missing_proxy = address::missing_proxy(project, spec);
-    } else if let Some(commit) = commit {
-        reverted_keys =
-            reverts::warning(project, target.env.as_deref(), selected, commit, &planned.changed_keys)
-                .map(Message::from);
-    }
+    let deploy = PlannedDeploy {
+        selected,
+        deployed: &deployed,
+        release: &release,
+        planned: &planned,
+        caller: &caller,
+    };
+    let mut risks = deploy.risks(args, scope, session).await?;
+    risks.add(change);
+    let is_older = view::risks::includes(&risks.found, RiskKind::OlderCommit);
+    let missing_work = next
+        .filter(|_| !is_older && !spec.upgrade.branches)
+        .and_then(|next| deployed.missing_work(git, &next));
+    let missing_proxy = if target.local { address::missing_proxy(project, spec) } else { None };
     let unchecked_origins = address::unchecked_origins(project.directory(), spec);
     Ok(Some(Facts {
         deployed,
         release,
         planned,
-        overtaken,
-        quarantine,
+        risks,
         has_new_cookie,
         missing_work,
-        reverted_keys,
         incomplete_checks,
         missing_proxy,
         unchecked_origins,
@@ -218,7 +221,7 @@ async fn refuse_early(
     let mut as_written = spec.clone();
     as_written.upgrade.explicit = ExplicitRefusals::in_text(text);
     match args.skip.foreseen_risk(session, &as_written).await? {
-        Some(risk) if args.yes && !args.dry_run => Err(risk::refusal(&[risk], NOTHING)),
+        Some(risk) if args.yes && !args.dry_run => Err(refusal(Risks::of([risk]).found, NOTHING)),
         Some(_) | None => Ok(()),
     }
 }

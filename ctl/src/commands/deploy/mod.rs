@@ -10,17 +10,19 @@ mod only_newer;
 mod open_ports;
 mod peers;
 mod proxies;
+mod remote_hosts;
 mod reverts;
+mod risks;
 mod secrets;
 
 pub(crate) use args::DeployArgs;
 
-use crate::connection::{Session, answer};
+use crate::connection::Session;
 use crate::error::exit::Exit;
 use crate::error::suggestions;
 use crate::project::Selected;
 use crate::prompt::confirm::agrees;
-use crate::prompt::risk;
+use crate::prompt::risk::{Consent, Risks, refusal};
 use crate::rollout::deployed::Deployed;
 use crate::rollout::watch::Background;
 use crate::rollout::{start, watch};
@@ -29,7 +31,6 @@ use crate::view;
 use crate::view::certificate::note_problems;
 use decision::{Decision, NOTHING, Next};
 use relupd_core::{bail, ensure};
-use relupd_proto::api::v1;
 use std::io::{self, IsTerminal as _};
 
 pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit> {
@@ -40,9 +41,10 @@ pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
         "cannot ask for confirmation: stdin is not a terminal";
         hint: "pass --yes to deploy, or --dry-run to see the plan"
     );
+    let mut consent = args.offered_in(Consent::new(scope.global.output, args.yes));
     let prepared = async {
         let session = scope.connect().await?;
-        anyhow::Ok((prepare(&args, scope, &selected, &session).await?, session))
+        anyhow::Ok((prepare(&args, scope, &selected, &session, &mut consent).await?, session))
     };
     let (prepared, session) = tokio::select! {
         // The build tool gets the signal too, and must not be reported as failed.
@@ -58,13 +60,13 @@ pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
     let is_idle = matches!(next, Next::End);
     let exit = match next {
         Next::Start { plan, changes_spec } => {
-            let started = start::request(&session, plan, args.exception.clone()).await?;
+            let started = start::request(&session, plan, args.exception.clone(), &mut consent).await?;
             let background = Background { shown_reasons, changes_spec };
             watch::run_after(session.clone(), view::rollout::summary(&started)?.id.clone(), background)
                 .await?
         }
         Next::ApplySpec => {
-            answer(session.apps().apply_app(v1::ApplyAppRequest { spec: selected.text.clone() }).await)?;
+            start::apply_spec(&session, &selected.text, &mut consent).await?;
             format.note("spec applied");
             Exit::Done
         }
@@ -107,6 +109,7 @@ async fn prepare(
     scope: &Scope,
     selected: &Selected,
     session: &Session,
+    consent: &mut Consent,
 ) -> anyhow::Result<Option<(Next, Vec<String>)>> {
     let spec = &selected.spec;
     let Some(facts) = gather::facts(args, scope, selected, session).await? else { return Ok(None) };
@@ -117,6 +120,7 @@ async fn prepare(
     if let Some(question) = question {
         ensure!(agrees(question).await?, "cancelled; nothing was deployed");
     }
+    consent.accept_all(&facts.risks);
 
     // The cluster refuses a plan if the app has changed since the plan was made. This covers the time before that, and a
     // spec that is applied without a plan.
@@ -125,7 +129,7 @@ async fn prepare(
         && let Some(risk) =
             Deployed::read(session, &spec.name, args.wait).await?.change_since(&facts.deployed)
     {
-        return Err(risk::refusal(&[risk], NOTHING));
+        return Err(refusal(Risks::of([risk]).found, NOTHING));
     }
     Ok(Some((next, facts.planned.plan.as_ref().map(view::plan::restart_reasons).unwrap_or_default())))
 }

@@ -1,63 +1,76 @@
-//! Notices that a deploy reverts somebody's change to the spec. A deploy that changes only the spec records no commit, so
-//! the ancestry of the deployed commit does not show it.
+//! Tells from the checkout's history whether a deploy undoes somebody's change to the spec.
+//!
+//! The daemon knows who wrote an entry, but not whether the deployer has seen it. A commit that removes an entry does so
+//! on purpose, while a spec that never had it is only out of date.
 
-use crate::project::{Project, Selected};
+use crate::project::Project;
+use crate::project::git::Git;
+use relupd_core::risk::{LostEntry, Risk};
+use relupd_core::spec::ExplicitRefusals;
 use relupd_proto::api::v1;
-use toml::{Table, Value};
+use std::collections::BTreeSet;
 
-/// `changed_keys` differ between the cluster's spec and `selected`. If this checkout has not changed one of them since the
-/// deployed commit, something that it lacks has.
-pub(super) fn warning(
+/// Each version of the spec costs a call of git.
+const MAX_VERSIONS: &str = "--max-count=100";
+
+/// The names and values of entries.
+type Entries = BTreeSet<(String, String)>;
+
+/// What the versions of the spec in a repository have had.
+#[derive(Default)]
+struct History {
+    /// In the commits from the deployed one up to this checkout's.
+    own: Entries,
+    /// In the commits that this checkout does not include.
+    elsewhere: Entries,
+    /// Without the whole history, another value cannot be told from an old one.
+    is_complete: bool,
+}
+
+/// `lost` has the entries of the cluster's spec that this deploy drops or changes.
+pub(super) fn risk(
     project: &Project,
     environment: Option<&str>,
-    selected: &Selected,
-    deployed: &v1::Commit,
-    changed_keys: &[String],
-) -> Option<String> {
-    // Without a usable spec in that commit there is nothing to compare. The plan still lists the changes.
-    let then = project.at_commit(&deployed.id)?.select(environment).ok()?;
-    describe(changed_keys, &then.text.parse().ok()?, &selected.text.parse().ok()?)
-}
-
-/// The keys whose old defaults a raise of the format has written into the cluster's spec. They may be nobody's change.
-const SET_BY_A_RAISE: [&str; 5] = [
-    "upgrade.already_unhealthy",
-    "upgrade.gates.http_5xx",
-    "upgrade.gates.latency",
-    "upgrade.old_code",
-    "upgrade.unreachable",
-];
-
-fn describe(changed_keys: &[String], then: &Table, now: &Table) -> Option<String> {
-    let is_reset = |key: &&str| SET_BY_A_RAISE.contains(key) && value(now, key).is_none();
-    let (reset, undone): (Vec<_>, Vec<_>) =
-        unchanged(changed_keys, then, now).into_iter().partition(is_reset);
-    let mut parts = Vec::new();
-    if !undone.is_empty() {
-        let keys = undone.join(", ");
-        parts.push(format!(
-            "this undoes changes to the spec that were made after the deployed commit: {keys}"
-        ));
+    deployed: Option<&v1::Commit>,
+    lost: &[LostEntry],
+) -> Option<Risk> {
+    if lost.is_empty() {
+        return None;
     }
-    if !reset.is_empty() {
-        parts.push(format!(
-            "the spec does not set these keys, so they change to their defaults: {}",
-            reset.join(", ")
-        ));
+    let history = History::read(project, environment, deployed);
+    Risk::overwrites_spec(lost.iter().filter(|entry| history.is_undone(entry)))
+}
+
+impl History {
+    fn read(project: &Project, environment: Option<&str>, deployed: Option<&v1::Commit>) -> Self {
+        let git = Git(project.directory());
+        let file = format!(":(literal){}", project.path.file_name().unwrap_or_default().display());
+        // Outside a repository, there is no history.
+        let commits = |range: &[&str]| {
+            git.run(&[&["rev-list", MAX_VERSIONS], range, &["--", &file]].concat()).unwrap_or_default()
+        };
+        let entries = |commits: &str| -> Entries {
+            let specs = commits.lines().filter_map(|id| project.at_commit(id)?.select(environment).ok());
+            let entries = specs.flat_map(|mut selected| {
+                selected.spec.upgrade.explicit = ExplicitRefusals::in_text(&selected.text);
+                selected.spec.entries()
+            });
+            entries.collect()
+        };
+        let own = match deployed.and_then(|deployed| git.merge_base(&deployed.id)) {
+            Some(base) => format!("{base}\n{}", commits(&["--full-history", &format!("{base}..HEAD")])),
+            None => commits(&["--full-history", "HEAD"]),
+        };
+        let own = entries(&own);
+        let elsewhere = entries(&commits(&["--branches", "--remotes", "--not", "HEAD"]));
+        Self { is_complete: !own.is_empty() && !git.is_shallow(), own, elsewhere }
     }
-    (!parts.is_empty()).then(|| parts.join("; "))
-}
 
-fn unchanged<'k>(keys: &'k [String], then: &Table, now: &Table) -> Vec<&'k str> {
-    keys.iter().map(String::as_str).filter(|key| value(then, key) == value(now, key)).collect()
-}
-
-/// For a key within a list, the whole list.
-fn value<'t>(table: &'t Table, key: &str) -> Option<&'t Value> {
-    let (first, rest) = key.split_once('.').unwrap_or((key, ""));
-    match table.get(first.split('[').next()?)? {
-        Value::Table(inner) if !rest.is_empty() => value(inner, rest),
-        found => Some(found),
+    /// People share a key in CI, so an entry of another commit counts even if the caller has deployed it.
+    fn is_undone(&self, entry: &LostEntry) -> bool {
+        let written = (entry.name.clone(), entry.value.clone());
+        let is_foreign = entry.by.is_some() || self.elsewhere.contains(&written);
+        is_foreign && !self.own.contains(&written) && (entry.is_dropped || self.is_complete)
     }
 }
 
@@ -66,20 +79,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_default_that_a_raise_has_kept_is_not_blamed_on_a_colleague() {
-        let file = Table::new();
-        let warning = describe(&["upgrade.old_code".to_owned()], &file, &file).unwrap();
-        assert_eq!(
-            warning,
-            "the spec does not set these keys, so they change to their defaults: upgrade.old_code"
-        );
-    }
-
-    #[test]
-    fn a_key_that_this_checkout_did_not_change_was_changed_elsewhere() {
-        let then = "keep = 3\nenvironment.A = '1'\nhealth.check = [{ tcp = 'a' }]".parse().unwrap();
-        let now = "keep = 3\nenvironment.A = '2'\nhealth.check = [{ tcp = 'b' }]".parse().unwrap();
-        let keys = ["keep", "environment.A", "environment.B", "health.check[1].tcp"].map(str::to_owned);
-        assert_eq!(unchanged(&keys, &then, &now), ["keep", "environment.B"]);
+    fn only_what_the_checkout_has_never_had_is_undone() {
+        let entries = |value: &str| Entries::from([("keep".to_owned(), value.to_owned())]);
+        let history = History { own: entries("1"), elsewhere: entries("2"), is_complete: true };
+        let lost = |value: &str, by: Option<&str>, is_dropped| LostEntry {
+            name: "keep".to_owned(),
+            value: value.to_owned(),
+            is_dropped,
+            by: by.map(str::to_owned),
+        };
+        assert!(!history.is_undone(&lost("1", Some("ann"), true)), "a commit has removed it");
+        assert!(history.is_undone(&lost("2", None, true)), "a later commit has added it");
+        assert!(!history.is_undone(&lost("3", None, true)), "the caller has tried it out");
+        assert!(history.is_undone(&lost("3", Some("ann"), false)));
+        assert!(!History::default().is_undone(&lost("3", Some("ann"), false)));
+        assert!(History::default().is_undone(&lost("3", Some("ann"), true)));
     }
 }

@@ -1,17 +1,18 @@
 //! `relupctl node drain` and `relupctl node undrain`.
 
-use crate::connection::{Session, answer, present};
+use crate::connection::{Session, present};
 use crate::error::exit::Exit;
-use crate::hosts::drain::{apps_that_need, wait_until_drained};
+use crate::hosts::drain::{self, apps_that_need, wait_until_drained};
 use crate::hosts::serving;
-use crate::prompt::confirm::{confirm_if_interactive, confirm_quorum_loss, is_interactive};
+use crate::prompt::confirm::is_interactive;
+use crate::prompt::risk::Consent;
 use crate::scope::time_limit;
 use crate::view::node::drained_text;
 use clap::Args;
 use relupd_core::duration;
+use relupd_core::risk::{ALLOW_DOWNTIME, FORCE};
 use relupd_proto::api::v1;
 use relupd_proto::downtime::Downtime;
-use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 #[derive(Debug, Args)]
@@ -27,7 +28,7 @@ pub(crate) struct DrainArgs {
     /// Drain the node even if the cluster could lose its quorum
     #[arg(long)]
     force: bool,
-    /// Drain the node even if an app has no other healthy instance, or fewer than `min_healthy`, and do not ask about it
+    /// Drain the node even if an app has no other host or healthy instance, or fewer than `min_healthy`
     #[arg(long)]
     allow_downtime: bool,
 }
@@ -36,37 +37,19 @@ pub(super) async fn drain(args: DrainArgs, session: &Session) -> anyhow::Result<
     let DrainArgs { node, lasts, keep_apps, force, allow_downtime } = args;
     let lasts: Option<prost_types::Duration> = lasts.map(TryInto::try_into).transpose()?;
     let affected = apps_that_need(&node, session).await?;
-    let will_be_refused = !allow_downtime && affected.iter().any(|(app, why)| why.refusal(app).is_some());
     let mut unserved = Vec::new();
     for (app, why) in &affected {
         if !matches!(why, Downtime::BelowMinimum { left: 1.., .. }) {
             unserved.push(app.as_str());
-        } else if keep_apps && let Some(risk) = why.refusal(app) {
-            session.format.note(format!("warning: shutting {node} down {risk}"));
+        } else if keep_apps {
+            session.format.note(format!("warning: shutting {node} down {}", why.harm(app)));
         }
     }
     let apps = unserved.join(" and ");
-    if !unserved.is_empty() && !keep_apps && !will_be_refused {
-        session.format.note(format!(
-            "warning: no other host serves {apps}, so the site goes down until {node} is back"
-        ));
-        if !allow_downtime {
-            confirm_if_interactive(session.format, &format!("Drain {node}?")).await?;
-        }
-    }
-    let may_ask = !force && io::stdin().is_terminal();
-    let drained = confirm_quorum_loss(may_ask, &format!("Drain {node}"), async |agreed| {
-        let request = v1::DrainNodeRequest {
-            node: node.clone(),
-            lasts,
-            keep_apps,
-            force: force || agreed,
-            allow_downtime,
-        };
-        answer(session.nodes().drain_node(request).await)
-    })
-    .await?;
-    let node = wait_until_drained(present(drained.node)?, session).await?;
+    let mut consent =
+        Consent::new(session.format, false).with_flag(FORCE, force).with_flag(ALLOW_DOWNTIME, allow_downtime);
+    let request = v1::DrainNodeRequest { node, lasts, keep_apps, ..Default::default() };
+    let node = wait_until_drained(drain::start(session, request, &mut consent).await?, session).await?;
     session.format.print(&node, |node| drained_text(node, &apps))?;
     session.format.note(format!("return it to service with `relupctl node undrain {}`", node.name));
     let has_failed = node.drain.is_some_and(|drain| !drain.failed_hooks.is_empty());

@@ -2,11 +2,12 @@
 
 use crate::connection::{Session, present};
 use crate::error::Context as _;
-use crate::hosts::reboot::{affected_apps, host, reboot, warnings};
-use crate::prompt::confirm::confirm_if_interactive;
+use crate::hosts::reboot::{affected_apps, harms, host, reboot};
+use crate::prompt::risk::{Consent, Risks, UNCHANGED};
 use crate::scope::time_limit;
 use clap::{ArgGroup, Args};
 use relupd_core::message;
+use relupd_core::risk::{ALLOW_DOWNTIME, Risk, RiskKind};
 use relupd_proto::api::v1;
 use serde_json::json;
 use std::time::Duration;
@@ -24,10 +25,10 @@ pub(crate) struct RebootArgs {
     /// Reboot every node
     #[arg(long)]
     all: bool,
-    /// Do not ask for confirmation
+    /// Never ask; stop instead if another flag is needed to continue
     #[arg(long, short)]
     yes: bool,
-    /// Reboot a node even if an app has no other healthy instance, or fewer than `min_healthy`
+    /// Reboot a node even if an app has no other host or healthy instance, or fewer than `min_healthy`
     #[arg(long)]
     allow_downtime: bool,
 }
@@ -43,12 +44,10 @@ pub(super) async fn run(args: RebootArgs, mut session: Session) -> anyhow::Resul
     // A drained node already counts against the quorum. With the leader last, there is only one election.
     hosts.sort_by_key(|host| (host.node.drain.is_none(), host.node.leader, host.node.name.clone()));
     let names = Vec::from_iter(hosts.iter().map(|host| host.node.name.clone()));
-    for warning in hosts.iter().flat_map(|host| warnings(&apps, &host.node)) {
-        session.format.note(format!("warning: {warning}"));
-    }
-    if !args.yes {
-        confirm_if_interactive(session.format, &format!("Reboot {}?", names.join(", then "))).await?;
-    }
+    let harms = Vec::from_iter(hosts.iter().flat_map(|host| harms(&apps, &host.node)));
+    let risk = (!harms.is_empty()).then(|| Risk::new(RiskKind::Downtime, harms.join("; ")));
+    let mut consent = Consent::new(session.format, args.yes).with_flag(ALLOW_DOWNTIME, args.allow_downtime);
+    consent.obtain(session.format, &Risks::of(risk), UNCHANGED).await?;
     if args.all {
         for host in &mut hosts {
             host.mark_queued().await?;
@@ -59,7 +58,7 @@ pub(super) async fn run(args: RebootArgs, mut session: Session) -> anyhow::Resul
             sleep(BALANCER_PAUSE).await;
         }
         Box::pin(reboot(host, args.allow_downtime, &mut session)).await.with_context(|| {
-            let left = names[index..].join(" ");
+            let left = names[index..].join(" ") + if args.allow_downtime { " --allow-downtime" } else { "" };
             message!("stopped at {}", names[index]; hint: "to continue, run `relupctl node reboot {left}`")
         })?;
     }

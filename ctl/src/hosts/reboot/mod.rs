@@ -6,8 +6,10 @@ use crate::connection::{Session, present, stored_spec};
 use crate::error::Context as _;
 use crate::hosts::drain::wait_until_drained;
 use crate::hosts::serving;
+use crate::prompt::risk::{Risks, refusal};
 use crate::scope::time_limit;
 use host::RebootHost;
+use relupd_core::risk::{Risk, RiskKind};
 use relupd_core::spec::AppSpec;
 use relupd_core::{Message, bail, message};
 use relupd_proto::api::v1;
@@ -74,16 +76,18 @@ pub(crate) async fn reboot(
 async fn drain(host: &mut RebootHost, allow_downtime: bool, session: &Session) -> anyhow::Result<()> {
     let mut node = host.node.clone();
     let apps = affected_apps(slice::from_ref(&node), session).await?;
-    let refusal =
-        apps.iter().find_map(|app| app.status.downtime_without(&node.id)?.refusal(&app.status.name));
-    if !allow_downtime && let Some(refusal) = refusal {
-        bail!("a reboot {refusal}"; hint: "see `relupctl status`, or pass --allow-downtime");
+    // The operator has accepted the downtime of an app with one host before the first reboot.
+    let downtimes = apps.iter().filter_map(|app| Some((app, app.status.downtime_without(&node.id)?)));
+    let (accepted, new): (Vec<_>, Vec<_>) = downtimes.partition(|(_, why)| *why == Downtime::OnlyHost);
+    if !allow_downtime && let Some((app, why)) = new.first() {
+        let risk = Risk::new(RiskKind::Downtime, format!("a reboot {}", why.harm(&app.status.name)));
+        return Err(refusal(Risks::of([risk]).found, "it was not rebooted"));
     }
     if !host.stays_drained {
         let request = v1::DrainNodeRequest {
             node: node.id,
             keep_apps: keeps_apps(&apps),
-            allow_downtime,
+            allow_downtime: allow_downtime || !accepted.is_empty(),
             ..Default::default()
         };
         node = present(time_limit::call(session, session.nodes().drain_node(request)).await?.node)?;
@@ -118,19 +122,19 @@ fn runs_on(app: &v1::App, node: &v1::Node) -> bool {
 }
 
 /// What the visitors of each app lose when this node reboots.
-pub(crate) fn warnings(apps: &[AffectedApp], node: &v1::Node) -> Vec<String> {
+pub(crate) fn harms(apps: &[AffectedApp], node: &v1::Node) -> Vec<String> {
     let apps = Vec::from_iter(apps.iter().filter(|app| runs_on(&app.status, node)).cloned());
-    let mut warnings = Vec::new();
+    let mut harms = Vec::new();
     for app in &apps {
         let name = &app.status.name;
         if app.status.downtime_without(&node.id) == Some(Downtime::OnlyHost) {
-            warnings.push(format!("{name} has only one host, so it is down while that reboots"));
+            harms.push(format!("{name} has only one host, so it is down while that reboots"));
         } else if lacks_failover(app) && !has_stop_hook(app) && !keeps_apps(&apps) {
             let host = &node.name;
-            warnings.push(format!("{name} has no failover, so it may lose requests while {host} drains"));
+            harms.push(format!("{name} has no failover, so it may lose requests while {host} drains"));
         }
     }
-    warnings
+    harms
 }
 
 /// The session may have been with the host that has rebooted. The cluster may also still have the health that the

@@ -8,8 +8,9 @@ use crate::error::exit::Exit;
 use crate::error::{Context as _, describe};
 use crate::output::human;
 use crate::output::progress::Upload;
-use crate::prompt::confirm::confirm_if_interactive;
+use crate::prompt::risk::{Consent, Risks, UNCHANGED};
 use crate::transfer::push::CHUNK;
+use relupd_core::risk::{FORCE, Risk, RiskKind};
 use relupd_core::{Message, bail, message};
 use relupd_proto::api::v1::{self, HostUpgradePhase as Phase};
 use serde::Serialize;
@@ -30,6 +31,8 @@ pub(crate) struct ClusterUpgrade {
     pub(crate) package: SignedPackage,
     pub(crate) timeout: Duration,
     pub(crate) limit: Option<usize>,
+    /// Accepts a raise of the format.
+    pub(crate) force: bool,
 }
 
 impl ClusterUpgrade {
@@ -78,7 +81,9 @@ impl ClusterUpgrade {
             if !is_announced {
                 is_announced = true;
                 if self.announce(session, &view)? && !matches!(step, UpgradeStep::Refuse { .. }) {
-                    confirm_if_interactive(session.format, "Continue?").await?;
+                    let risk = Risk::new(RiskKind::RaisesFormat, "this upgrade cannot be undone");
+                    let mut consent = Consent::new(session.format, false).with_flag(FORCE, self.force);
+                    consent.obtain(session.format, &Risks::of([risk]), UNCHANGED).await?;
                     // The cluster may have changed while the question was open.
                     continue;
                 }

@@ -8,9 +8,11 @@ use super::programs::Programs;
 use super::reference::Reference;
 use super::upgrade::UpgradePolicy;
 use crate::ids::{AppName, ReleaseName};
+use crate::state::actor::Actor;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +67,9 @@ pub struct AppSpec {
     /// `health.restart_stuck`, which takes effect without a rollout too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restart_stuck: bool,
+    /// Who wrote each of its [entries](Self::entries). Set by the daemon that receives the spec, from format 16 on.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub authors: Arc<BTreeMap<String, Actor>>,
 }
 
 /// Paths inside a release. `*` matches any part of a name.

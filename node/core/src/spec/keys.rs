@@ -70,7 +70,10 @@ pub(super) const KEYS: &[Key] = &[
     key("restart.arguments", Forbidden, |spec| restart_command(spec).and(plain(spec.arguments.clone()))),
     key("environment", Allowed, |spec| plain(spec.environment.clone())),
     key("paths.writable", Allowed, |spec| list(spec.paths.writable.clone())),
-    key("task", Allowed, |spec| list(spec.programs.tasks.iter().map(task))),
+    key("task", Allowed, |spec| match spec.programs.needs_no_task {
+        true => Some(Value::Array(Vec::new())),
+        false => list(spec.programs.tasks.iter().map(task)),
+    }),
     // [service]
     key("service.kind", Forbidden, |spec| plain(if unit(spec).is_some() { "systemd" } else { "child" })),
     key("service.unit", Forbidden, |spec| plain(unit(spec)?)),
@@ -128,6 +131,7 @@ pub(super) const KEYS: &[Key] = &[
     key("upgrade.after_load.covers", Allowed, |spec| list(after_load(spec)?.covers.clone())),
     key("upgrade.after_load.timeout", Allowed, |spec| duration(after_load(spec)?.timeout)),
     key("upgrade.window", Forbidden, |spec| list(spec.upgrade.window.iter().map(|one| one.text.as_str()))),
+    key("upgrade.branches", Allowed, |spec| flag(spec.upgrade.branches)).since(Format::OF_0_7),
     key("upgrade.checks", Forbidden, check_policies),
     key("upgrade.require_hardening", Forbidden, |spec| {
         list(spec.upgrade.preflight.require_hardening.clone())

@@ -5,6 +5,7 @@ pub(crate) mod app;
 mod check;
 pub(crate) mod distribution;
 mod domains;
+mod entries;
 mod formats;
 pub(crate) mod gates;
 mod keys;

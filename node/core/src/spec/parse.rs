@@ -26,6 +26,7 @@ use crate::toml_reader::{self, NOT_NEGATIVE, POSITIVE, Problem, Section};
 use relupd_release::elf::HARDENING_CHECKS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -118,6 +119,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
         memory_max,
         min_healthy,
         restart_stuck,
+        authors: Arc::default(),
     };
     check_together(root, &spec);
     Some(spec)
@@ -429,6 +431,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
         overlap: overlap(&mut section).map(Box::new),
         gates: gates(&mut section).map(Box::new),
         window: windows(&mut section).into(),
+        branches: section.boolean("branches").unwrap_or_default(),
     };
     let waits = policy.hot.old_code != OldCode::Wait || section.has("old_code_wait");
     if waits && policy.hot.old_code_wait >= policy.progress_deadline {

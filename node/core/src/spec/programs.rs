@@ -14,6 +14,9 @@ pub struct Programs {
     /// Run in this order, on one node, before the rollout changes any node.
     pub tasks: Vec<Task>,
     pub hooks: Hooks,
+    /// The spec says `task = []`, so its migrations run in another way. Stored from format 16 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_no_task: bool,
 }
 
 /// A command from the release being deployed, such as a database migration.
@@ -71,6 +74,7 @@ impl Programs {
 
 /// Reads `[[task]]` and `[hooks]`.
 pub(super) fn programs(root: &mut Section<'_, '_>) -> Programs {
+    let is_set = root.has("task");
     let mut tasks: Vec<Task> = Vec::new();
     for mut section in root.sections("task") {
         let run = section.strings("run").unwrap_or_default();
@@ -91,7 +95,7 @@ pub(super) fn programs(root: &mut Section<'_, '_>) -> Programs {
         tasks.push(Task { name, run, if_unknown });
         section.finish();
     }
-    Programs { tasks, hooks: hooks(root) }
+    Programs { needs_no_task: is_set && tasks.is_empty(), tasks, hooks: hooks(root) }
 }
 
 fn hooks(root: &mut Section<'_, '_>) -> Hooks {

@@ -221,12 +221,13 @@ impl Resolver<'_> {
     }
 
     fn programs(&self) -> Result<Programs, ResolveError> {
-        let Programs { tasks, hooks } = &*self.spec.programs;
+        let Programs { tasks, hooks, needs_no_task } = &*self.spec.programs;
         let task = |task: &Task| {
             let run = self.expand_all(&format!("task {}", task.name), &task.run)?;
             Ok(Task { run, ..task.clone() })
         };
         Ok(Programs {
+            needs_no_task: *needs_no_task,
             tasks: tasks.iter().map(task).collect::<Result<_, ResolveError>>()?,
             hooks: Hooks {
                 before_stop: self.expand_all("hooks.before_stop", &hooks.before_stop)?,

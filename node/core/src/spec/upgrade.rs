@@ -60,6 +60,9 @@ pub struct UpgradePolicy {
     pub window: Arc<Vec<Window>>,
     #[serde(default, skip_serializing_if = "ExplicitRefusals::is_empty")]
     pub explicit: ExplicitRefusals,
+    /// The app is deployed from any branch, so a deploy is expected to replace newer or other people's work.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub branches: bool,
 }
 
 impl UpgradePolicy {

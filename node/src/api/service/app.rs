@@ -1,11 +1,12 @@
 //! Apps and their secrets.
 
-use super::{certificates, logs, queries};
+use super::{certificates, logs, queries, risks};
 use crate::api::context::{Answers, ApiContext, Rpc};
 use crate::api::error::{forbidden, internal, invalid};
 use crate::api::{access, published, resolve, view};
 use crate::cluster::{Sealed, SecretKeeper};
 use relupd_core::ids::AppName;
+use relupd_core::risk::{self, Risk};
 use relupd_core::spec::{self};
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
@@ -85,14 +86,18 @@ impl v1::app_service_server::AppService for AppApi {
         // What may be stored depends on the current format, and the reported changes on the previous spec.
         let state = self.0.fresh_state().await?;
         let is_admin = self.0.admit(&request, Role::Admin).is_ok();
-        let (spec, mut unheeded) = resolve::spec(&state, &request.into_inner().spec, is_admin)?;
+        let v1::ApplyAppRequest { spec, consent } = request.into_inner();
+        let (spec, mut unheeded) = resolve::spec(&state, &spec, is_admin)?;
+        let spec = risks::to_store(&state, spec, &actor);
         self.0.check_limits(|key, state| key.may_apply(state, &spec))?;
         let name = spec.name.clone();
         if spec.memory_max.is_some() {
             let usage = Box::pin(super::usage::of_app(&self.0, &state, &name)).await;
             super::usage::refuse_low_limit(&self.0, &state, &spec, &usage)?;
         }
+        risks::require_consent(risk::of_spec(&state, &spec, &actor), consent.as_ref())?;
         let before = state.apps.get(&name).map(|app| app.spec.clone());
+        let dropped_domains = risks::dropped_domains(&state, &spec);
         self.0.propose(actor, Command::ApplyApp { spec }).await?;
         let (state, observed) = (self.0.local_state()?, self.0.observed());
         let app = resolve::app(&state, name.as_str())?;
@@ -103,6 +108,7 @@ impl v1::app_service_server::AppService for AppApi {
         Ok(Response::new(v1::ApplyAppResponse {
             app: Some(view::node::app(&state, &observed, app)),
             unheeded,
+            dropped_domains,
             changes: view::settings::changes(&state, app, before.as_ref()),
         }))
     }
@@ -134,7 +140,14 @@ impl v1::app_service_server::AppService for AppApi {
 
     async fn stop_app(&self, request: Request<v1::StopAppRequest>) -> Rpc<v1::StopAppResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
-        let app = self.set_running(actor, &request.into_inner().name, false).await?;
+        let v1::StopAppRequest { name, consent } = request.into_inner();
+        let state = self.0.fresh_state().await?;
+        let app = view::node::app(&state, &self.0.observed(), resolve::app(&state, &name)?);
+        // The cluster refuses a stop during a rollout, so consent would not help.
+        if app.may_be_serving() && app.rollout.is_empty() {
+            risks::require_consent(vec![Risk::stops_app(&name)], consent.as_ref())?;
+        }
+        let app = self.set_running(actor, &name, false).await?;
         Ok(Response::new(v1::StopAppResponse { app: Some(app) }))
     }
 

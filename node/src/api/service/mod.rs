@@ -20,6 +20,7 @@ mod queries;
 mod raw_run;
 mod release;
 mod release_limits;
+mod risks;
 mod rollout;
 mod session;
 mod usage;

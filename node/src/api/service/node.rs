@@ -1,8 +1,9 @@
 //! Nodes, and upgrades of relupd itself.
 
+use super::risks;
 use crate::api::context::{ApiContext, Rpc};
 use crate::api::control::{ControlError, MemberHandles};
-use crate::api::error::{costs_quorum, invalid, refused};
+use crate::api::error::invalid;
 use crate::api::view::node::UpgradeReports;
 use crate::api::{labels, resolve, view};
 use crate::config::{NODE_NAMES, is_node_name};
@@ -11,6 +12,7 @@ use crate::upgrade::PackageOrder;
 use futures::{StreamExt as _, stream};
 use jiff::{SignedDuration, Timestamp, Unit};
 use relupd_core::ids::NodeId;
+use relupd_core::risk::{Risk, RiskKind};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::{Drain, HostAddresses, NodeRecord, Role};
@@ -33,21 +35,15 @@ impl NodeApi {
         view::node::node(state, &self.0.observed(), record)
     }
 
-    fn refuse_downtime(&self, state: &ClusterState, node: NodeId) -> Result<(), Status> {
+    /// The risk for the apps that a drain of the node stops.
+    fn downtime(&self, state: &ClusterState, node: NodeId) -> Option<Risk> {
         let observed = self.0.observed();
-        let mut affected = Vec::new();
+        let mut harms = Vec::new();
         for app in state.apps.values() {
             let app = view::node::app(state, &observed, app);
-            affected.extend(app.downtime_without(&node.to_string()).and_then(|why| why.refusal(&app.name)));
+            harms.extend(app.downtime_without(&node.to_string()).map(|why| why.harm(&app.name)));
         }
-        if affected.is_empty() {
-            return Ok(());
-        }
-        let name = view::node_name(state, node);
-        Err(refused(message!(
-            "draining {name} {}", affected.join(", and ");
-            hint: "wait until `relupctl status` shows more healthy instances, or run `relupctl node drain {name} --allow-downtime`"
-        )))
+        Risk::drains(&view::node_name(state, node), &harms)
     }
 
     /// The current view of a node, for the response to a change.
@@ -147,13 +143,10 @@ impl v1::node_service_server::NodeService for NodeApi {
         let node = resolve::node(&state, &node)?.id;
         let checked = |state: &ClusterState| {
             let drain = Drain { until, keeps_apps: keep_apps };
-            if !force && let Some(reason) = view::quorum::drain_costs_quorum(&self.0.observed(), state, node)
-            {
-                return Err(costs_quorum(reason));
-            }
-            if !keep_apps && !allow_downtime {
-                self.refuse_downtime(state, node)?;
-            }
+            let quorum = view::quorum::drain_costs_quorum(&self.0.observed(), state, node).filter(|_| !force);
+            let mut risks = Vec::from_iter(quorum.map(|reason| Risk::new(RiskKind::CostsQuorum, reason)));
+            risks.extend(self.downtime(state, node).filter(|_| !keep_apps && !allow_downtime));
+            risks::refuse(&risks)?;
             Ok(Command::DrainNode { node, drain, unavailable: Some(state.unavailable()) })
         };
         self.0.propose_checked(actor, checked).await?;

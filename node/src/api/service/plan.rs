@@ -1,16 +1,18 @@
 //! Creates plans, and asks their nodes for the preflight checks.
 
-use super::queries;
+use super::{queries, risks};
 use crate::api::context::{ApiContext, Rpc};
-use crate::api::error::{internal, invalid, refused};
+use crate::api::error::{internal, invalid, refused, shown_risks};
 use crate::api::{resolve, view};
 use crate::preflight::{PreflightAnswer, ask_plan, emulator_restarts};
 use relupd_core::ids::{Digest, NodeId};
-use relupd_core::rollout::arrange::{Skips, last_healthy};
+use relupd_core::risk;
+use relupd_core::rollout::arrange::Skips;
 use relupd_core::rollout::plan::{self, Draft, Goal};
 use relupd_core::rollout::secrets::Undo;
 use relupd_core::spec::{AppSpec, MethodPolicy};
 use relupd_core::state::ClusterState;
+use relupd_core::state::actor::Actor;
 use relupd_core::state::app::App;
 use relupd_core::state::app::availability::planned_methods;
 use relupd_core::state::command::Applied;
@@ -32,12 +34,14 @@ impl PlanApi {
         &self,
         state: &ClusterState,
         request: &v1::CreatePlanRequest,
+        caller: &Actor,
         is_admin: bool,
     ) -> Result<(Option<Arc<Proposal>>, Vec<String>), Status> {
         if request.spec.is_empty() {
             return Ok((None, Vec::new()));
         }
         let (spec, warnings) = resolve::spec(state, &request.spec, is_admin)?;
+        let spec = risks::to_store(state, spec, caller);
         self.0.check_limits(|key, state| key.may_apply(state, &spec))?;
         let is_forward = matches!(request.goal(), v1::PlanGoal::Unspecified | v1::PlanGoal::Version);
         if spec.name.as_str() != request.app || !is_forward {
@@ -89,32 +93,29 @@ impl PlanApi {
         ask_plan(state, &member.releases, Arc::clone(&member.preflight_peers), &plan).await
     }
 
+    /// `state` is the `real` one with the spec that the plan brings.
     async fn view(
         &self,
-        state: &ClusterState,
+        (real, state): (&ClusterState, &ClusterState),
         plan: &Plan,
         answers: &BTreeMap<NodeId, PreflightAnswer>,
+        caller: &Actor,
     ) -> v1::Plan {
         let restarts = match self.0.member() {
             Ok(member) => emulator_restarts(&member.releases, plan).await,
             Err(_) => BTreeSet::new(),
         };
-        let observed = self.0.observed();
-        let last_healthy = last_healthy(state, plan, |node| !observed.is_silent(node));
-        let last_healthy = view::node_names(state, &last_healthy);
-        let to = plan.to.release();
-        let keeps_release =
-            plan.steps.iter().all(|step| step.from.as_ref().is_some_and(|from| from.is_of(&to)));
-        let migrations = match state.apps.get(&plan.app) {
-            Some(app) if !keeps_release => {
-                Box::pin(super::migrations::compare(&self.0, state, app, &to)).await
-            }
-            Some(_) | None => None,
-        };
+        let shown = view::plan::plan(state, &self.0.observed(), plan, answers, &restarts);
+        let shown = Box::pin(risks::with_consequences(&self.0, state, plan, shown)).await;
+        if real.basis_of(&plan.app) != plan.basis {
+            return shown;
+        }
+        let target = state.apps.get(&plan.app).filter(|_| shown.goal() != v1::PlanGoal::Restart);
+        let target = target.map(|app| app.spec_with(plan.to.settings));
         v1::Plan {
-            last_healthy,
-            migrations,
-            ..view::plan::plan(state, &self.0.observed(), plan, answers, &restarts)
+            risks: shown_risks(&risks::of_plan(real, plan, &shown, caller)),
+            dropped_domains: target.map(|spec| risks::dropped_domains(real, &spec)).unwrap_or_default(),
+            ..shown
         }
     }
 
@@ -171,13 +172,16 @@ impl v1::plan_service_server::PlanService for PlanApi {
         }
         queries::await_variables(&self.0, &app).await;
         let state = self.0.fresh_state().await?;
-        let (proposal, unheeded) = self.proposal(&state, &request, is_admin)?;
+        let (proposal, unheeded) = self.proposal(&state, &request, &actor, is_admin)?;
         let mut response = v1::CreatePlanResponse { unheeded, ..Default::default() };
         let usage = Box::pin(super::usage::of_app(&self.0, &state, &app)).await;
         if let Some(Proposal { spec, .. }) = proposal.as_deref() {
             super::usage::refuse_low_limit(&self.0, &state, spec, &usage)?;
             let applied = state.apps.get(&app).map(|app| view::settings::changed_keys(&app.spec, spec));
             response.changed_keys = applied.unwrap_or_default();
+            response.risks = shown_risks(&risk::of_spec(&state, spec, &actor));
+            response.dropped_domains = risks::dropped_domains(&state, spec);
+            response.lost_entries = risks::lost_entries(&state, spec, &actor);
         }
         let state = self.supposing(state, proposal.as_deref())?;
         if proposal.as_ref().is_some_and(|proposal| proposal.spec.memory_max.is_some()) {
@@ -217,28 +221,26 @@ impl v1::plan_service_server::PlanService for PlanApi {
         }
         let exemptions = Box::pin(self.exemptions(&state, &draft, request.allow_downtime)).await?;
         let command = Draft { exemptions, ..draft }.into_command();
-        let Applied::Plan(id) = self.0.propose(actor, command).await? else {
+        let Applied::Plan(id) = self.0.propose(actor.clone(), command).await? else {
             return Err(internal("the plan was saved, but the cluster did not return its id"));
         };
-        let state = self.0.local_state()?;
-        let plan = resolve::plan(&state, &id.to_string())?;
-        let state = self.supposing(Arc::clone(&state), plan.proposal.as_deref())?;
+        let real = self.0.local_state()?;
+        let plan = resolve::plan(&real, &id.to_string())?;
+        let state = self.supposing(Arc::clone(&real), plan.proposal.as_deref())?;
         let answers = if request.unchecked { BTreeMap::new() } else { self.preflight(&state, plan).await };
-        Ok(Response::new(v1::CreatePlanResponse {
-            plan: Some(self.view(&state, plan, &answers).await),
-            ..response
-        }))
+        let plan = self.view((&real, &state), plan, &answers, &actor).await;
+        Ok(Response::new(v1::CreatePlanResponse { risks: plan.risks.clone(), plan: Some(plan), ..response }))
     }
 
     async fn get_plan(&self, request: Request<v1::GetPlanRequest>) -> Rpc<v1::GetPlanResponse> {
         let asks = !request.get_ref().ask.is_empty();
-        self.0.admit(&request, if asks { Role::Operator } else { Role::Viewer })?;
+        let actor = self.0.admit(&request, if asks { Role::Operator } else { Role::Viewer })?;
         let request = request.into_inner();
-        let state = self.0.fresh_state().await?;
-        let plan = resolve::plan(&state, &request.id)?;
-        let is_current = state.basis_of(&plan.app) == plan.basis;
+        let real = self.0.fresh_state().await?;
+        let plan = resolve::plan(&real, &request.id)?;
+        let is_current = real.basis_of(&plan.app) == plan.basis;
         let proposal = if is_current { plan.proposal.as_deref() } else { None };
-        let state = self.supposing(Arc::clone(&state), proposal)?;
+        let state = self.supposing(Arc::clone(&real), proposal)?;
         let answers = if asks && is_current {
             let steps = plan.steps.iter().filter(|step| request.ask.contains(&step.node.to_string()));
             let asked = Plan { steps: steps.cloned().collect(), ..plan.clone() };
@@ -246,7 +248,7 @@ impl v1::plan_service_server::PlanService for PlanApi {
         } else {
             BTreeMap::new()
         };
-        let shown = self.view(&state, plan, &answers).await;
+        let shown = self.view((&real, &state), plan, &answers, &actor).await;
         Ok(Response::new(v1::GetPlanResponse { plan: Some(shown) }))
     }
 }

@@ -68,6 +68,8 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
                 Command::StartRollout { plan }
             }
         };
+        let consent = request.get_ref().consent.as_ref();
+        Box::pin(super::risks::require_consent_to_start(&self.0, plan, &actor, consent)).await?;
         let Applied::Rollout(id) = self.0.propose(actor, command).await? else {
             return Err(internal("the rollout was started, but the cluster did not return its id"));
         };

@@ -108,6 +108,8 @@ pub(crate) fn plan(
         failing_first: app.is_some_and(|app| plan.kind().puts_failing_first(app)),
         last_healthy: Vec::new(),
         migrations: None,
+        risks: Vec::new(),
+        dropped_domains: Vec::new(),
         rollback_settings: returning.map(|app| super::rollback::settings(state, app, &plan.to)),
     }
 }

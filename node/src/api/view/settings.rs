@@ -107,7 +107,9 @@ fn add_values(section: &str, table: &Table, values: &mut BTreeMap<String, String
         let key = format!("{section}{key}");
         match value {
             Value::Table(table) => add_values(&format!("{key}."), table, values),
-            Value::Array(checks) if ["health.check", "task"].contains(&key.as_str()) => {
+            Value::Array(checks)
+                if !checks.is_empty() && ["health.check", "task"].contains(&key.as_str()) =>
+            {
                 for check in checks {
                     let name = check.get("name").and_then(Value::as_str).unwrap_or_default();
                     values.insert(format!("{key}.{name}"), check.to_string());

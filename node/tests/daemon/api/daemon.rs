@@ -329,7 +329,7 @@ pub(crate) async fn apply_spec(
     channel: &Channel,
     spec: &str,
 ) -> Result<Response<v1::ApplyAppResponse>, tonic::Status> {
-    let request = v1::ApplyAppRequest { spec: spec.to_owned() };
+    let request = v1::ApplyAppRequest { spec: spec.to_owned(), ..Default::default() };
     AppServiceClient::new(channel.clone()).apply_app(request).await
 }
 

@@ -10,12 +10,13 @@ use crate::error::Context as _;
 use crate::files;
 use crate::output::human;
 use crate::project::Project;
-use crate::prompt::confirm::confirm_if_interactive;
 use crate::prompt::hidden::hidden_line;
+use crate::prompt::risk::{Consent, Risks};
 use crate::scope::Scope;
 use crate::view::secret::{apply_hint, hint, is_pending, secrets_text};
 use clap::Subcommand;
 use relupd_core::ids::AppName;
+use relupd_core::risk::{FORCE, Risk, RiskKind};
 use relupd_core::spec::{AppSpec, check_secret_name};
 use relupd_core::{Message, ensure, message};
 use relupd_proto::api::v1;
@@ -56,7 +57,10 @@ pub(crate) enum Command {
         app: String,
         /// File to read, or `-` for stdin
         file: PathBuf,
-        /// Do not ask if the file is named after another environment
+        /// Import it even if it is named after another environment
+        #[arg(long)]
+        force: bool,
+        /// Never ask; stop instead if another flag is needed to continue
         #[arg(long, short)]
         yes: bool,
     },
@@ -133,8 +137,15 @@ pub(super) async fn run(command: Command, session: &Session, scope: &Scope) -> a
             let spec = own_spec(scope, &app);
             session.format.note(hint(&with_variables(set.secret, spec.as_ref()), &app, spec.is_some()));
         }
-        Command::Import { app, file, yes } => {
-            confirm_file(session, scope, &file, yes).await?;
+        Command::Import { app, file, force, yes } => {
+            let mut consent = Consent::new(session.format, yes).with_flag(FORCE, force);
+            consent
+                .obtain(
+                    session.format,
+                    &Risks::of(wrong_environment(session, scope, &file)),
+                    "no secret was set",
+                )
+                .await?;
             let all = import::run(session, &app, &file).await?;
             let spec = own_spec(scope, &app);
             if all.into_iter().any(|set| is_pending(&with_variables(set.secret, spec.as_ref()))) {
@@ -178,25 +189,20 @@ async fn check_app(session: &Session, app: &str, scope: &Scope) -> anyhow::Resul
     Ok(())
 }
 
-/// Asks a person before the secrets of one environment go to another. A script gets only the warning.
-async fn confirm_file(session: &Session, scope: &Scope, file: &Path, yes: bool) -> anyhow::Result<()> {
+/// The risk that the secrets of one environment go to another.
+fn wrong_environment(session: &Session, scope: &Scope, file: &Path) -> Option<Risk> {
     let context = match session.target() {
         Target::Remote(remote) => remote.context.as_deref(),
         Target::Socket(_) => None,
     };
-    let Some(target) = scope.global.environment().or(context) else { return Ok(()) };
+    let target = scope.global.environment().or(context)?;
     let contexts = Contexts::read().unwrap_or_default();
     let other_contexts = contexts.names().into_iter().filter(|name| Some(*name) != context);
     let environments = scope.project.iter().flat_map(Project::environments);
     let known = Vec::from_iter(environments.chain(other_contexts).map(str::to_owned));
-    let Some(other) = file_name::other_environment(file, target, &known) else { return Ok(()) };
-    session
-        .format
-        .note(format!("warning: {} is named after {other}, but its secrets go to {target}", file.display()));
-    if !yes {
-        confirm_if_interactive(session.format, "Import it anyway?").await?;
-    }
-    Ok(())
+    let other = file_name::other_environment(file, target, &known)?;
+    let what = format!("{} is named after {other}, but its secrets go to {target}", file.display());
+    Some(Risk::new(RiskKind::WrongEnvironment, what))
 }
 
 /// The spec of the project in this directory, if it is that of this app. The cluster has none before the first deploy.
