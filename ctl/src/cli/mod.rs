@@ -169,8 +169,9 @@ pub(crate) enum Command {
     Rollout(rollout::Command),
     /// Roll an app back to its previous version and settings
     ///
-    /// Use this to undo a completed rollout. Each run goes back one more revision, skipping quarantined releases. A
-    /// deploy that fails rolls back automatically. To stop one that is still in progress, use `relupctl rollout abort`.
+    /// Use this to undo a completed rollout. Each run goes back one more revision, skipping quarantined releases.
+    /// Secrets keep their values, and a rollback that takes the site down returns to the newer release.
+    /// A deploy that fails rolls back automatically. To stop one that is still in progress, use `relupctl rollout abort`.
     #[command(
         after_long_help = "Example:\n  relupctl rollback shop\n  relupctl rollback shop --to 1.4.0+g9f2c1ab --keep-settings"
     )]

@@ -11,7 +11,7 @@ use crate::scope::Scope;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use relupd_core::message;
-use relupd_core::risk::{ALLOW_PUBLIC, FORCE, TO};
+use relupd_core::risk::{ALLOW_PUBLIC, FORCE, RESTORE_SECRETS, TO};
 use relupd_proto::api::v1;
 
 #[derive(Debug, Args)]
@@ -24,13 +24,16 @@ pub(crate) struct RollbackArgs {
     /// Go back to the revision with these settings, such as s12, if a version has several
     #[arg(long, value_name = "ID", conflicts_with = "keep_settings", value_parser = NonEmptyStringValueParser::new())]
     settings: Option<String>,
-    /// Roll back only the code, and keep the current variables, secrets and other settings
+    /// Roll back only the code, and keep the current variables and other settings
     #[arg(long)]
     keep_settings: bool,
+    /// Go back to the earlier values of secrets too, instead of keeping those that are running
+    #[arg(long, conflicts_with = "keep_settings")]
+    restore_secrets: bool,
     /// Show the plan and its risks without starting it
     #[arg(long, conflicts_with_all = ["watch", "detach"])]
     dry_run: bool,
-    /// Roll back even across a migration, or to earlier values of secrets
+    /// Roll back even across a migration
     #[arg(long)]
     force: bool,
     /// Roll back even if a private site becomes public
@@ -52,6 +55,7 @@ pub(crate) async fn run(args: RollbackArgs, scope: &Scope) -> anyhow::Result<Exi
     let consent = Consent::new(session.format, args.unreviewed.yes)
         .with_flag(TO, is_named)
         .with_flag(FORCE, args.force)
+        .with_flag(RESTORE_SECRETS, args.restore_secrets)
         .with_flag(ALLOW_PUBLIC, args.allow_public);
     start_with_consent(request, session, Override::default(), args.unreviewed, consent).await
 }
@@ -64,6 +68,7 @@ fn request(args: &RollbackArgs, own_app: Option<String>) -> anyhow::Result<v1::C
         version: args.to.clone().unwrap_or_default(),
         settings: args.settings.clone().unwrap_or_default(),
         keep_settings: args.keep_settings,
+        restore_secrets: args.restore_secrets,
         ..Default::default()
     };
     if args.to.is_none() && args.app.starts_with(|c: char| c.is_ascii_digit()) {
@@ -84,6 +89,9 @@ fn dry_run_command(request: &v1::CreatePlanRequest) -> String {
     }
     if request.keep_settings {
         command += " --keep-settings";
+    }
+    if request.restore_secrets {
+        command += " --restore-secrets";
     }
     command
 }

@@ -99,7 +99,7 @@ pub(crate) async fn confirm_deploy(
 }
 
 /// Waits until each host of the app confirms that its proxy has loaded the site's current rules.
-async fn confirm(session: &Session, app: &str) -> anyhow::Result<()> {
+pub(crate) async fn confirm(session: &Session, app: &str) -> anyhow::Result<()> {
     let stored = "the change is stored, but";
     let mut failure = message!("{stored} the cluster did not confirm in time that the proxies enforce it");
     let polling = async {

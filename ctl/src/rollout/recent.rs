@@ -120,7 +120,7 @@ fn is_forbidden(error: &ServerError) -> bool {
     error.has_code("forbidden")
 }
 
-/// Warns of the changes that a restart does not apply, such as a new value of a secret.
+/// Names the changes that a restart has not applied, such as a new variable.
 pub(crate) async fn note_pending(session: &Session, app: &str) {
     let diff =
         time_limit::call(session, session.apps().diff_app(v1::DiffAppRequest { name: app.to_owned() })).await;
@@ -138,7 +138,7 @@ pub(crate) async fn note_pending(session: &Session, app: &str) {
     names.dedup();
     if !names.is_empty() {
         session.format.note(message!(
-            "warning: a restart keeps the current settings, so these changes stay pending: {}", names.join(", ");
+            "note: these changes stay pending: {}", names.join(", ");
             hint: "to apply them, run `relupctl deploy` in the app's project"
         ));
     }

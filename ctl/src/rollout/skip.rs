@@ -12,7 +12,8 @@ pub(crate) struct SkipArgs {
     /// Leave this node out, even if its host is dead; it catches up when it returns or is healthy (can be repeated)
     #[arg(long = "skip-node", value_name = "NODE")]
     pub(crate) nodes: Vec<String>,
-    /// Continue even if a restart leaves fewer healthy instances than `min_healthy` or, with a node left out, none
+    /// Continue even if a restart leaves fewer healthy instances than `min_healthy` or, with a node left out, none; keep a
+    /// rollback even if it takes the site down
     #[arg(long)]
     allow_downtime: bool,
 }

@@ -11,7 +11,7 @@ use crate::scope::time_limit;
 use crate::view::plan::{destination, ending, passed_over, rollback_settings};
 use crate::view::{migrations, plan_nodes, risks};
 use clap::Args;
-use relupd_core::Message;
+use relupd_core::{Message, message};
 use relupd_proto::api::v1;
 
 /// The flags of a command that asks only about risks, and then watches its rollout.
@@ -72,11 +72,23 @@ pub(crate) async fn start_with_consent(
     // A dead host that misses a rollback runs what it ran before, so there is nothing to agree to.
     skip::review(&mut risks, &plan, if is_rollback { &[] } else { &created.unconfirmed_skips });
     notes(&plan, recent.as_ref()).iter().for_each(|note| session.format.note(Message::from_line(note)));
+    if !created.applied_secrets.is_empty() {
+        session.format.note(format!(
+            "applying the new values of these secrets: {}",
+            created.applied_secrets.join(", ")
+        ));
+    }
     let mut consent = skip.offered_in(consent);
     consent.obtain(session.format, &risks, UNCHANGED).await?;
     let exit = start(session.clone(), plan.id, !detach, exception, consent).await?;
     if !is_rollback && exit == Exit::Done {
         note_pending(&session, &plan.app).await;
+    }
+    if !created.applied_secrets.is_empty() && matches!(exit, Exit::Refused | Exit::Halted) {
+        session.format.note(message!(
+            "the new values stay pending";
+            hint: "correct them, or restart with the running ones: `relupctl restart {} --keep-settings`", plan.app
+        ));
     }
     Ok(exit)
 }

@@ -4,6 +4,7 @@ use super::checks::{Grouped, checks_text, reason_text};
 use super::{plan_nodes, risks};
 use crate::output::{human, table, with_hints};
 use relupd_core::checks::CheckName;
+use relupd_core::message;
 use relupd_proto::api::v1;
 use std::time::Duration;
 
@@ -112,7 +113,9 @@ pub(crate) fn passed_over(plan: &v1::Plan) -> Option<String> {
 
 /// The settings that a rollback restores and keeps. The secrets that it restores are among its risks.
 pub(crate) fn rollback_settings(plan: &v1::Plan) -> Vec<String> {
-    let Some(v1::RollbackSettings { restored, kept, .. }) = &plan.rollback_settings else {
+    let Some(v1::RollbackSettings { restored, kept, kept_secrets, earlier_settings, .. }) =
+        &plan.rollback_settings
+    else {
         return Vec::new();
     };
     let mut lines = Vec::new();
@@ -121,6 +124,13 @@ pub(crate) fn rollback_settings(plan: &v1::Plan) -> Vec<String> {
     }
     if !kept.is_empty() {
         lines.push(format!("these have changed since, and do not go back: {}", kept.join(", ")));
+    }
+    if !kept_secrets.is_empty() {
+        let note = message!(
+            "these secrets have changed since, and keep their running values: {}", kept_secrets.join(", ");
+            hint: "to restore them after this rollback, run `relupctl rollback {} --settings {earlier_settings}`", plan.app
+        );
+        lines.push(note.line());
     }
     lines
 }

@@ -16,7 +16,9 @@ pub(crate) fn is_site_password(secret: &v1::Secret) -> bool {
 /// `is_own` says whether the app is that of the project in this directory.
 pub(crate) fn apply_hint(app: &str, is_own: bool) -> String {
     let place = if is_own { String::new() } else { format!(" in the project of {app}") };
-    format!("to apply the change, run `relupctl deploy`{place}; a restart keeps the old value")
+    format!(
+        "to apply the change, run `relupctl deploy`{place}; `relupctl restart {app}` applies a replaced value too"
+    )
 }
 
 pub(crate) fn hint(secret: &v1::Secret, app: &str, is_own: bool) -> String {

@@ -1,5 +1,6 @@
 //! Apps behind a real HAProxy that the daemon starts itself.
 
+mod failed_deploys;
 mod private;
 mod shop;
 mod visitors;

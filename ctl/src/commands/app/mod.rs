@@ -7,6 +7,7 @@ mod errors;
 mod freeze;
 mod logs;
 mod maintenance;
+mod make_public;
 mod one_off;
 mod peers;
 mod raw_run;
@@ -18,6 +19,7 @@ use crate::connection::{Session, answer, present, stored_spec};
 use crate::error::Context as _;
 use crate::error::exit::Exit;
 use crate::files;
+use crate::hosts::site_access;
 use crate::output::human;
 use crate::prompt::confirm::confirmed;
 use crate::prompt::risk::{Consent, Risks, UNCHANGED};
@@ -160,8 +162,8 @@ pub(crate) enum DaemonCommand {
     },
     /// Perform a rolling restart of an app
     ///
-    /// Use this when the app needs a fresh start, for example after a change on the host. It keeps the current
-    /// settings and secrets, and halts if a node does not become healthy.
+    /// Use this when the app needs a fresh start, for example after a change on the host. It applies new values of
+    /// secrets, keeps the other settings, and rolls back if a node does not become healthy.
     #[command(after_long_help = "Example:\n  relupctl app restart shop --node web-2")]
     Restart(RestartArgs),
     /// Take over an app that was started outside relupd
@@ -214,6 +216,15 @@ pub(crate) enum DaemonCommand {
         /// Name of the app
         app: String,
     },
+    /// Open a private site to every visitor
+    ///
+    /// Use this after a failed deploy that added `proxy.allow` or `proxy.password`, because that protection stays. It
+    /// removes both keys from the cluster's spec, and does not ask. A deploy of a spec that has them adds them again.
+    #[command(after_long_help = "Example:\n  relupctl app make-public shop")]
+    MakePublic {
+        /// Name of the app
+        app: String,
+    },
     /// Stop an app on all of its nodes
     ///
     /// The app stays stopped, even across reboots, until you run `relupctl app start`.
@@ -255,6 +266,9 @@ pub(crate) struct RestartArgs {
     /// Restart only on this node (name or ID)
     #[arg(long)]
     node: Option<String>,
+    /// Keep the running values of secrets, instead of applying those that were set since; --node always keeps them
+    #[arg(long)]
+    keep_settings: bool,
     #[command(flatten)]
     exception: Override,
     #[command(flatten)]
@@ -293,7 +307,7 @@ pub(crate) enum Shortcut {
     Secrets(secret::Command),
     /// Perform a rolling restart of an app
     ///
-    /// It keeps the current settings and secrets, and halts if a node does not become healthy. To apply new ones, run
+    /// It applies new values of secrets, and rolls back if a node does not become healthy. To apply other settings, run
     /// `relupctl deploy`. It is short for `relupctl app restart APP`.
     #[command(after_long_help = "Example:\n  relupctl restart shop")]
     Restart(RestartArgs),
@@ -367,9 +381,17 @@ pub(crate) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
             let started = answer(apps.start_app(v1::StartAppRequest { name: app }).await)?;
             print_request(&session, &present(started.app)?, "start")?;
         }
-        DaemonCommand::Restart(RestartArgs { app, run_tasks, node, exception, unreviewed }) => {
+        DaemonCommand::Restart(RestartArgs {
+            app,
+            run_tasks,
+            node,
+            keep_settings,
+            exception,
+            unreviewed,
+        }) => {
             let (goal, node) = (v1::PlanGoal::Restart.into(), node.unwrap_or_default());
-            let request = v1::CreatePlanRequest { app, goal, node, run_tasks, ..Default::default() };
+            let request =
+                v1::CreatePlanRequest { app, goal, node, run_tasks, keep_settings, ..Default::default() };
             let consent = Consent::new(format, unreviewed.yes);
             return start_with_consent(request, session, exception, unreviewed, consent).await;
         }
@@ -385,6 +407,7 @@ pub(crate) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
         DaemonCommand::Freeze { app, reason } => freeze::set(&session, app, reason).await?,
         DaemonCommand::Unfreeze { app } => freeze::set(&session, app, String::new()).await?,
         DaemonCommand::Maintenance { state, app } => maintenance::set(&session, app, state).await?,
+        DaemonCommand::MakePublic { app } => make_public::run(&session, app).await?,
         DaemonCommand::Stop { app, allow_downtime, yes } => {
             stop(&session, app, Consent::new(format, yes).with_flag(ALLOW_DOWNTIME, allow_downtime)).await?;
         }
@@ -415,9 +438,17 @@ async fn apply(session: &Session, scope: &Scope, file: &Path, mut consent: Conse
     {
         scope.expect_app(name).with_context(|| format!("cannot apply {}", file.display()))?;
     }
+    // The daemon reports the errors of a spec that cannot be parsed.
+    let parsed = relupd_core::spec::parse(&spec).ok();
+    if let Some(parsed) = &parsed {
+        site_access::refuse_open_ports(session, parsed).await?;
+    }
     let applied = apply_spec(session, &spec, &mut consent).await;
     let v1::ApplyAppResponse { app, unheeded, changes, dropped_domains } =
         applied.with_context(|| file.display().to_string())?;
+    if let Some(parsed) = &parsed {
+        site_access::confirm_spec(session, parsed).await?;
+    }
     let applied = AppliedSpec { app: present(app)?, changes, dropped_domains };
     session.format.print(&applied, |AppliedSpec { app, changes, dropped_domains }| {
         let nodes = human::count(app.instances.len(), "node");

@@ -7,7 +7,6 @@ mod decision;
 mod gather;
 mod https;
 mod only_newer;
-mod open_ports;
 mod peers;
 mod proxies;
 mod remote_hosts;
@@ -20,6 +19,7 @@ pub(crate) use args::DeployArgs;
 use crate::connection::Session;
 use crate::error::exit::Exit;
 use crate::error::suggestions;
+use crate::hosts::site_access::{self, SiteBefore};
 use crate::project::Selected;
 use crate::prompt::confirm::agrees;
 use crate::prompt::risk::{Consent, Risks, refusal};
@@ -58,6 +58,11 @@ pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
     let Some((next, shown_reasons)) = prepared else { return Ok(Exit::Done) };
     let (format, is_local) = (session.format, scope.global.target.local);
     let is_idle = matches!(next, Next::End);
+    // The checks of a rollout refuse an open port themselves.
+    if !args.dry_run && !matches!(next, Next::Start { .. }) {
+        site_access::refuse_open_ports(&session, &selected.spec).await?;
+    }
+    let site_before = SiteBefore::read(&session, &selected.spec).await;
     let exit = match next {
         Next::Start { plan, changes_spec } => {
             let started = start::request(&session, plan, args.exception.clone(), &mut consent).await?;
@@ -79,7 +84,7 @@ pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
         format.note(warning);
     }
     if exit == Exit::Done && !args.dry_run {
-        open_ports::warn(&session, &selected.spec).await;
+        site_access::confirm_deploy(&session, &selected.spec, site_before.as_ref()).await?;
     }
     let mut proxied = None;
     if selected.spec.proxy.is_some() && exit == Exit::Done && !args.dry_run {

@@ -161,7 +161,7 @@ impl Summary {
 
 fn restart_action(app: &v1::App) -> Option<Action> {
     let question = format!(
-        "Restart {}? A rollout replaces each instance, and what they keep in memory is lost.",
+        "Restart {}? A rollout replaces each instance, and what they keep in memory is lost. New values of secrets take effect.",
         app.name
     );
     (app.running && !app.current.is_empty()).then(|| Action::new("Restart", "restart", &app.name, question))

@@ -6,7 +6,9 @@ mod live;
 
 use super::recent::Recent;
 use crate::connection::{Session, present};
+use crate::error::describe;
 use crate::error::exit::{Exit, ServerError};
+use crate::hosts::site_access;
 use crate::output::{self, OutputFormat, human};
 use crate::view::rollout::{rollout_text, success_text, summary};
 use lines::Lines;
@@ -88,6 +90,12 @@ impl Watch {
                 "note: the cluster keeps the new spec; fix it or undo it, and deploy again";
                 hint: "from format 16 on, a failed deploy restores the previous spec; see `relupctl cluster status`"
             ));
+        }
+        if rollout.spec_restored() == v1::SpecRestored::ExceptProtection
+            && let Some(summary) = &rollout.summary
+            && let Err(error) = site_access::confirm(session, &summary.app).await
+        {
+            session.format.note(describe(&error).context("error"));
         }
         if exit != Exit::Done
             && let Some(summary) = &rollout.summary

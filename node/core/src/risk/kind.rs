@@ -5,6 +5,7 @@ use crate::Message;
 pub const ALLOW_DOWNTIME: &str = "--allow-downtime";
 pub const ALLOW_PUBLIC: &str = "--allow-public";
 pub const FORCE: &str = "--force";
+pub const RESTORE_SECRETS: &str = "--restore-secrets";
 pub const RETRY: &str = "--retry";
 pub const SKIP_NODE: &str = "--skip-node";
 pub const TO: &str = "--to";
@@ -61,7 +62,7 @@ kinds! {
     /// An earlier release meets a migrated database.
     CrossesMigration = "crosses-migration", FORCE;
     /// A rollback brings back earlier values of secrets.
-    RestoresSecrets = "restores-secrets", FORCE;
+    RestoresSecrets = "restores-secrets", RESTORE_SECRETS;
     /// A rollout leaves out a host that may still be serving.
     UnreachableHost = "unreachable-host", SKIP_NODE;
     /// An app goes down, or below its `min_healthy`.

@@ -12,5 +12,5 @@ mod texts;
 
 pub use access::{dropped_domains, public_site};
 pub use authors::{LostEntry, lost_entries, record_authors};
-pub use kind::{ALLOW_DOWNTIME, ALLOW_PUBLIC, FORCE, RETRY, Risk, RiskKind, SKIP_NODE, TO};
+pub use kind::{ALLOW_DOWNTIME, ALLOW_PUBLIC, FORCE, RESTORE_SECRETS, RETRY, Risk, RiskKind, SKIP_NODE, TO};
 pub use of_plan::{PlanFacts, of_plan, of_spec};

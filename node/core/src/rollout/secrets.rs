@@ -3,6 +3,7 @@
 
 use crate::format::Format;
 use crate::ids::SettingsId;
+use crate::spec::AppSpec;
 use crate::state::ClusterState;
 use crate::state::app::App;
 use crate::state::rejection::Rejection;
@@ -66,14 +67,11 @@ fn was_rolled_back_to(state: &ClusterState, app: &App) -> bool {
     rollout.is_some_and(|rollout| rollout.plan.purpose == Purpose::Rollback)
 }
 
-/// The secrets of an earlier revision that have had another value since: the one that runs, or else the newest. A
-/// secret that was removed is still stored for the revisions that use it.
+/// The secrets of an earlier revision that have had another value since: the one that runs, or else the last one.
 fn kept_by_rollback(app: &App, earlier: &RevisionId) -> Versions {
     let running = app.current.as_ref().map(|current| used_with(app, current.settings)).unwrap_or_default();
-    let newest_stored = |name: &String| app.secrets.get(name)?.keys().next_back();
-    replaced(&used_with(app, earlier.settings), |name| {
-        running.get(name).or_else(|| newest_stored(name)).copied()
-    })
+    let kept = |name: &String| running.get(name).copied().or_else(|| app.last_version_of(name));
+    replaced(&used_with(app, earlier.settings), kept)
 }
 
 /// The secrets that the app runs with, and that have been set since.
@@ -81,6 +79,19 @@ fn kept_by_rollback(app: &App, earlier: &RevisionId) -> Versions {
 pub fn pending(app: &App) -> Versions {
     let running = app.current.as_ref().map(|current| used_with(app, current.settings)).unwrap_or_default();
     replaced(&running, |name| app.spec.secrets.get(name).copied())
+}
+
+/// Whether a rollout of the applied spec would change nothing but secrets.
+#[must_use]
+pub fn is_nothing_else_pending(state: &ClusterState, app: &App) -> bool {
+    let running = app.current.as_ref().and_then(|current| app.deployed_settings(current.settings));
+    let has_same_keys = running.is_some_and(|running| {
+        AppSpec { secrets: app.spec.secrets.clone(), ..running.clone() }.has_settings_of(&app.spec)
+            && app.spec.changed_paths(running).is_none()
+    });
+    has_same_keys
+        && state.misplaced(app).is_empty()
+        && app.instances.values().all(|instance| instance.differs.is_empty())
 }
 
 /// If a rollback to `to` keeps secrets, returns the revision of the history that has their earlier values, and their

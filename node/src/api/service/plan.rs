@@ -5,11 +5,12 @@ use crate::api::context::{ApiContext, Rpc};
 use crate::api::error::{internal, invalid, refused, shown_risks};
 use crate::api::{resolve, view};
 use crate::preflight::{PreflightAnswer, ask_plan, emulator_restarts};
+use relupd_core::format::Format;
 use relupd_core::ids::{Digest, NodeId};
 use relupd_core::risk;
 use relupd_core::rollout::arrange::Skips;
 use relupd_core::rollout::plan::{self, Draft, Goal};
-use relupd_core::rollout::secrets::Undo;
+use relupd_core::rollout::secrets::{self, Undo};
 use relupd_core::spec::{AppSpec, MethodPolicy};
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
@@ -19,6 +20,7 @@ use relupd_core::state::command::Applied;
 use relupd_core::state::node::Role;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::RevisionId;
+use relupd_core::state::rollout::purpose::Purpose;
 use relupd_core::state::rollout::{Exemptions, Plan, Proposal};
 use relupd_core::{Message, message, words};
 use relupd_proto::api::v1;
@@ -136,11 +138,14 @@ impl PlanApi {
             ));
         }
         let mut migrates = false;
-        if draft.runs_tasks {
+        let is_rollback = draft.purpose == Purpose::Rollback;
+        if draft.runs_tasks || is_rollback {
             let migrations = super::migrations::compare(&self.0, state, app, &draft.to.release()).await;
-            migrates = migrations.is_some_and(|found| found.incomplete || !found.added.is_empty());
+            migrates = migrations.is_some_and(|found| {
+                found.incomplete || !(if is_rollback { found.kept } else { found.added }).is_empty()
+            });
         }
-        Ok(Exemptions { migrates, allows_downtime: allow_downtime && app.spec.min_healthy.is_some() })
+        Ok(Exemptions { migrates, allows_downtime: allow_downtime })
     }
 
     /// Rejects a release that lacks a program that one of the app's tasks runs.
@@ -195,7 +200,15 @@ impl v1::plan_service_server::PlanService for PlanApi {
         let requests =
             usage.iter().filter_map(|(node, usage)| Some((*node, usage.traffic?.requests))).collect();
         let (skips, brings_spec) = (self.skips(&state, &request)?, proposal.is_some());
-        let draft = plan::draft(&state, &app, &goal(&state, &request)?).and_then(|draft| {
+        let (mut goal, mut proposal) = (goal(&state, &request)?, proposal);
+        if let Some(app) = state.apps.get(&app).filter(|app| goal == Goal::RestartWithSecrets && app.running)
+        {
+            response.applied_secrets = secrets::pending(app).into_keys().collect();
+            if !response.applied_secrets.is_empty() && state.format < Format::OF_0_7 {
+                (goal, proposal) = (Goal::Settings, Some(secrets_by_deploy(&state, app)?));
+            }
+        }
+        let draft = plan::draft(&state, &app, &goal).and_then(|draft| {
             let runs_tasks = draft.runs_tasks || request.run_tasks;
             Draft { runs_tasks, proposal, ..draft }.with_idle_nodes_last(&requests).arranged(&state, &skips)
         });
@@ -262,7 +275,10 @@ fn goal(state: &ClusterState, request: &v1::CreatePlanRequest) -> Result<Goal, S
     Ok(match request.goal() {
         v1::PlanGoal::Unspecified | v1::PlanGoal::Version => Goal::Version(resolve::parse(&request.version)?),
         v1::PlanGoal::Settings => Goal::Settings,
-        v1::PlanGoal::Restart if request.node.is_empty() => Goal::Restart { only: None },
+        v1::PlanGoal::Restart if request.node.is_empty() && request.keep_settings => {
+            Goal::Restart { only: None }
+        }
+        v1::PlanGoal::Restart if request.node.is_empty() => Goal::RestartWithSecrets,
         v1::PlanGoal::Restart => {
             let app = resolve::app(state, &request.app)?;
             Goal::Restart { only: Some(node_of(state, app, &request.node)?) }
@@ -280,7 +296,23 @@ fn goal(state: &ClusterState, request: &v1::CreatePlanRequest) -> Result<Goal, S
 }
 
 const fn undo(request: &v1::CreatePlanRequest) -> Undo {
-    if request.keep_settings { Undo::Release } else { Undo::Revision }
+    match (request.keep_settings, request.restore_secrets) {
+        (true, _) => Undo::Release,
+        (false, true) => Undo::RevisionAndSecrets,
+        (false, false) => Undo::Revision,
+    }
+}
+
+/// Before format 16, only a deploy of the applied spec can bring secrets to a restart. Returns its proposal.
+fn secrets_by_deploy(state: &ClusterState, app: &App) -> Result<Arc<Proposal>, Status> {
+    if !secrets::is_nothing_else_pending(state, app) {
+        return Err(refused(message!(
+            "secrets and other settings are pending; to apply only the secrets requires format {}, but the cluster \
+             uses format {}", Format::OF_0_7, state.format;
+            hint: "add --keep-settings to apply none of them, or run `relupctl deploy` to apply all"
+        )));
+    }
+    Ok(Arc::new(Proposal { spec: app.spec.clone(), method: None, lifts: None }))
 }
 
 /// Finds a node by id or name, and checks that it has the app installed.

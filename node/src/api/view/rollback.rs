@@ -1,6 +1,7 @@
 //! Names the settings that a rollback restores, and those that it does not.
 
 use super::settings::differences;
+use relupd_core::rollout::secrets;
 use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
@@ -18,6 +19,8 @@ pub(super) fn settings(state: &ClusterState, app: &App, to: &RevisionId) -> v1::
         match difference.key.strip_prefix("secret.") {
             // The variable that loses this secret is named instead.
             Some(_) if difference.spec.is_empty() => {}
+            // A secret that only the earlier revision uses gets its newest value, which restores nothing.
+            Some(name) if difference.runs.is_empty() && app.has_newest_secret(&after, name) => {}
             Some(name) => settings.restored_secrets.push(name.to_owned()),
             None => settings.restored.push(difference.key),
         }
@@ -27,6 +30,10 @@ pub(super) fn settings(state: &ClusterState, app: &App, to: &RevisionId) -> v1::
     if let Some(then) = spec_of_last_run(state, app, to) {
         let keys = differences(then, &after).into_iter().map(|difference| difference.key);
         settings.kept = keys.filter(|key| !DEPLOY_KEYS.iter().any(|start| key.starts_with(start))).collect();
+    }
+    if let Some((earlier, names)) = secrets::kept_from(app, to) {
+        settings.kept.retain(|key| !key.starts_with("secret."));
+        (settings.kept_secrets, settings.earlier_settings) = (names, earlier.settings.to_string());
     }
     settings
 }

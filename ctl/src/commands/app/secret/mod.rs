@@ -8,6 +8,7 @@ use crate::connection::contexts::Contexts;
 use crate::connection::{Session, Target, answer};
 use crate::error::Context as _;
 use crate::files;
+use crate::hosts::site_access;
 use crate::output::human;
 use crate::project::Project;
 use crate::prompt::hidden::hidden_line;
@@ -133,6 +134,7 @@ pub(super) async fn run(command: Command, session: &Session, scope: &Scope) -> a
             refuse_reference(&name, &String::from_utf8_lossy(&value))?;
             warn_of_reference(session, &name, &String::from_utf8_lossy(&value));
             let set = set_secret(session, &app, &name, value).await?;
+            site_access::confirm_secrets(session, &app, std::slice::from_ref(&set.secret)).await?;
             session.format.print(&set, |set| set.text(&app))?;
             let spec = own_spec(scope, &app);
             session.format.note(hint(&with_variables(set.secret, spec.as_ref()), &app, spec.is_some()));
@@ -147,6 +149,8 @@ pub(super) async fn run(command: Command, session: &Session, scope: &Scope) -> a
                 )
                 .await?;
             let all = import::run(session, &app, &file).await?;
+            let secrets = Vec::from_iter(all.iter().map(|set| set.secret.clone()));
+            site_access::confirm_secrets(session, &app, &secrets).await?;
             let spec = own_spec(scope, &app);
             if all.into_iter().any(|set| is_pending(&with_variables(set.secret, spec.as_ref()))) {
                 session.format.note(apply_hint(&app, spec.is_some()));

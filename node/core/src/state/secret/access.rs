@@ -2,6 +2,7 @@
 
 use super::{SecretVersion, Secrets};
 use crate::ids::{AppName, NodeId, RaftId, SettingsId};
+use crate::spec::AppSpec;
 use crate::state::ClusterState;
 use crate::state::app::App;
 use crate::state::app::https::KEYS;
@@ -20,6 +21,17 @@ impl App {
     #[must_use]
     pub fn newest_secret(&self, name: &str) -> Option<&Arc<SecretVersion>> {
         self.secrets.get(name)?.get(self.spec.secrets.get(name)?)
+    }
+
+    /// The newest version of a secret that is still stored. One that was removed stays for the revisions that use it.
+    pub(crate) fn last_version_of(&self, secret: &str) -> Option<u64> {
+        self.secrets.get(secret)?.keys().next_back().copied()
+    }
+
+    /// Whether these settings have the last value that the secret was given.
+    #[must_use]
+    pub fn has_newest_secret(&self, settings: &AppSpec, secret: &str) -> bool {
+        settings.secrets.get(secret).copied() == self.last_version_of(secret)
     }
 
     /// The secret that holds the site's password. A site keeps it for as long as the app runs behind the proxy.
