@@ -62,7 +62,7 @@ emulate() {
     sed -i 's/Hello, /Welcome, /' "$root/tmp/hello/lib/greeting.ex"
     hello relupctl deploy --local --yes --hot
     expect 'Welcome, visitor 2'
-    hello relupctl rollback --local --watch
+    hello relupctl rollback --local
     expect 'Hello, visitor 3'
     echo "arm64: a hot upgrade and its rollback kept the connection and the app's state"
 }

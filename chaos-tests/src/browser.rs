@@ -118,10 +118,35 @@ impl Browser {
 
     /// Presses a button and confirms it, by keyboard.
     pub async fn press(&self, selector: &str) -> anyhow::Result<()> {
+        self.open_and_confirm(selector).await?;
+        self.until_dialog_closes().await
+    }
+
+    /// The same for an action with a risk, which the page must describe and ask about.
+    pub async fn press_despite(&self, selector: &str, risk: &str) -> anyhow::Result<()> {
+        self.open_and_confirm(selector).await?;
+        wait::until("the page asks about the risk", PATIENCE, async || {
+            let open = self.evaluate("document.querySelector('dialog[open]')?.innerText ?? null").await?;
+            ensure!(open.as_str().is_some_and(|text| text.contains(risk)), "the dialog shows {open}");
+            Ok(Some(()))
+        })
+        .await?;
+        self.confirm().await?;
+        self.until_dialog_closes().await
+    }
+
+    async fn open_and_confirm(&self, selector: &str) -> anyhow::Result<()> {
         let button = self.client.wait().at_most(PATIENCE).for_element(Locator::Css(selector)).await?;
         button.send_keys("\n").await?;
         self.inspect("confirmation").await?;
-        self.client.find(Locator::Css("dialog[open] #confirm")).await?.send_keys("\n").await?;
+        self.confirm().await
+    }
+
+    async fn confirm(&self) -> anyhow::Result<()> {
+        Ok(self.client.find(Locator::Css("dialog[open] #confirm")).await?.send_keys("\n").await?)
+    }
+
+    async fn until_dialog_closes(&self) -> anyhow::Result<()> {
         wait::until("the action is done", PATIENCE, async || {
             let open = self.evaluate("document.querySelector('dialog[open]')?.innerText ?? null").await?;
             ensure!(open.is_null(), "the dialog shows {open}");

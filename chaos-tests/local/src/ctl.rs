@@ -10,6 +10,7 @@ use relupd_sys::clock::monotonic;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -162,10 +163,26 @@ impl Ctl {
         self.json(&["plan", app]).await
     }
 
-    /// Returns the rollout's id.
+    /// Returns the rollout's id. Like [`Self::roll_by`], it accepts the plan's risks.
     pub async fn start(&self, plan: &PlanJson) -> anyhow::Result<String> {
-        let rollout: RolloutJson = self.json(&["rollout", "start", &plan.id]).await?;
-        Ok(rollout.summary.id)
+        self.start_despite_risks(&["rollout", "start", &plan.id]).await
+    }
+
+    /// Runs a command that starts a rollout, and returns its id. After a refusal for risks, it adds the flags that
+    /// the refusal names, because scenes break and retry releases on purpose.
+    async fn start_despite_risks(&self, arguments: &[&str]) -> anyhow::Result<String> {
+        let ended = self.try_run(&[arguments, &["--output", "json"]].concat()).await?;
+        if ended.code == 0 {
+            return Ok(serde_json::from_str::<RolloutJson>(&ended.stdout)?.summary.id);
+        }
+        let refusal: Value = serde_json::from_str(&ended.stderr).unwrap_or_default();
+        let Some(risks) = refusal["error"]["risks"].as_array() else {
+            bail!("relupctl {} exits with {}: {}", arguments.join(" "), ended.code, ended.stderr.trim());
+        };
+        let flags = BTreeSet::from_iter(risks.iter().filter_map(|risk| risk["flags"].as_str()));
+        let flags = flags.into_iter().flat_map(|flags| flags.split(' '));
+        let started: RolloutJson = self.json(&Vec::from_iter(arguments.iter().copied().chain(flags))).await?;
+        Ok(started.summary.id)
     }
 
     pub async fn rollout(&self, id: &str) -> anyhow::Result<RolloutJson> {
@@ -186,8 +203,11 @@ impl Ctl {
 
     /// Runs a command that starts its own plan, such as `rollback`, and waits for the end of the rollout.
     pub async fn roll_by(&self, arguments: &[&str]) -> anyhow::Result<RolloutJson> {
-        let started: RolloutJson = self.json(arguments).await?;
-        self.watch_to_end(&started.summary.id).await
+        // `app adopt`, `rollout start` and the relupctl of 0.6.0 lack the flag, and do not watch anyway.
+        let help = self.command(&[arguments, &["--help"]].concat()).output().await?;
+        let detach = String::from_utf8_lossy(&help.stdout).contains("--detach").then_some("--detach");
+        let id = self.start_despite_risks(&[arguments, detach.as_slice()].concat()).await?;
+        self.watch_to_end(&id).await
     }
 
     pub async fn wait_for_rollout(

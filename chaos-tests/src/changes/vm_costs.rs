@@ -73,7 +73,7 @@ impl Stage {
     async fn time_a_boot(&self) -> anyhow::Result<f64> {
         let is_healthy =
             async || anyhow::Ok(self.ctl.status().await?.instance("n1", APP)?.health == "healthy");
-        self.ctl.run(&["app", "stop", APP]).await?;
+        self.ctl.run(&["app", "stop", APP, "--allow-downtime"]).await?;
         let is_down = async || {
             Ok((http::get(self.app, "/health").await.is_err() && !is_healthy().await?).then_some(()))
         };

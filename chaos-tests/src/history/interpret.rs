@@ -6,7 +6,7 @@ use crate::ctl::{PlanJson, RolloutJson, SummaryJson};
 use serde_json::Value;
 
 /// Error codes of commands that the cluster has decided against.
-const REFUSALS: [&str; 4] = ["rejected", "not-found", "invalid", "forbidden"];
+const REFUSALS: [&str; 5] = ["rejected", "risk", "not-found", "invalid", "forbidden"];
 
 /// Returns the operations that a call stands for: none for commands that are not modelled, and for queries without an
 /// answer.

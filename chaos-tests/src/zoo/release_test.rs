@@ -337,7 +337,7 @@ bake = "1s"
 
     /// The unit of a stopped app still starts at boot, and exits at once. Sixty of those would time out the last boots.
     pub(super) async fn stop(&self) -> anyhow::Result<()> {
-        self.setup.ctl.run(&["app", "stop", self.name()]).await?;
+        self.setup.ctl.run(&["app", "stop", self.name(), "--allow-downtime"]).await?;
         let unit = format!("relupd-app@{}", self.name());
         self.host.run(&["systemctl", "disable", "--no-reload", &unit]).await.map(drop)
     }
@@ -350,7 +350,7 @@ bake = "1s"
         own_start::expect_vm(&ours)?;
         let there = format!("/opt/{name}.tar.gz");
         self.host.copy(&self.archive(older), &there)?;
-        self.setup.ctl.run(&["app", "stop", name]).await?;
+        self.setup.ctl.run(&["app", "stop", name, "--allow-downtime"]).await?;
         let unit = format!("relupd-app@{name}");
         wait::until(&format!("{name} is down"), PATIENCE, async || {
             Ok((self.host.unit(&unit, "ActiveState").await? == "inactive").then_some(()))

@@ -64,7 +64,7 @@ async fn an_operator_can_stop_and_start_an_app() {
     let test = TestCluster::installed(1, &["0.1.0"]).await;
     let (_, app) = test.cluster.apps().remove(0);
     let before = AppSnapshot::take(app).await.unwrap();
-    test.ctl().run(&["app", "stop", APP]).await.unwrap();
+    test.ctl().run(&["app", "stop", APP, "--allow-downtime"]).await.unwrap();
     wait::until("the app is gone", Duration::from_secs(30), async || {
         Ok((!before.process.is_alive()).then_some(()))
     })

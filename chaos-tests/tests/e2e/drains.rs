@@ -106,7 +106,7 @@ async fn the_last_healthy_instance_is_drained_only_with_consent_and_undrain_wait
     assert!(!ctl.run(&["status"]).await.unwrap().stdout.contains("drained"));
 
     let drained = ctl.run(&["node", "drain", "n2", "--allow-downtime"]).await.unwrap();
-    assert_says(&drained.stderr, &["the site goes down"]);
+    assert_says(&drained.stderr, &["accepted risk", "would take shop down"]);
     assert!(!drained.stdout.contains("safe"), "{drained:?}");
 
     std::fs::write(test.cluster.unhealthy_file(1), "").unwrap();
@@ -118,14 +118,19 @@ async fn the_last_healthy_instance_is_drained_only_with_consent_and_undrain_wait
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_person_is_asked_before_the_site_goes_down_and_a_script_is_only_warned() {
+async fn a_person_is_asked_before_the_site_goes_down_and_a_script_needs_a_flag() {
     let test = TestCluster::without_vms(1).await;
-    for command in ["node drain n1 --force", "app stop shop"] {
-        let declined = test.on_terminal(1, command, "n\n").await;
-        assert_says(&declined, &["the site goes down", "[y/N]", "nothing was changed"]);
+    let ctl = test.ctl();
+    for (command, harm) in
+        [("node drain n1 --force", "it has no other host"), ("app stop shop", "the site goes down")]
+    {
+        assert_says(&test.on_terminal(1, command, "n\n").await, &[harm, "[y/N]", "nothing was changed"]);
+        let words = Vec::from_iter(command.split(' '));
+        assert_says(&ctl.expect_refusal(&words).await.unwrap(), &[harm, "`--allow-downtime`"]);
     }
-    let drained = test.ctl().run(&["node", "drain", "n1", "--force"]).await.unwrap();
-    assert_says(&drained.stderr, &["the site goes down"]);
-    test.ctl().run(&["node", "undrain", "n1", "--wait"]).await.unwrap();
-    assert_says(&test.ctl().run(&["app", "stop", APP]).await.unwrap().stderr, &["the site goes down"]);
+    let refusal = ctl.expect_refusal(&["app", "stop", APP, "--yes", "--output", "json"]).await.unwrap();
+    assert_says(&refusal, &[r#""code":"risk""#, r#""name":"downtime""#]);
+    ctl.run(&["node", "drain", "n1", "--force", "--allow-downtime"]).await.unwrap();
+    ctl.run(&["node", "undrain", "n1", "--wait"]).await.unwrap();
+    assert_says(&test.on_terminal(0, "app stop shop", "y\n").await, &["stop of app shop requested"]);
 }

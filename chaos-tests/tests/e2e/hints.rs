@@ -232,9 +232,9 @@ async fn replace_what_exists(test: &TestCluster, user: &User) {
 
 async fn restart_despite_restrictions(user: &User) {
     for (cause, reason, remedy) in [
-        ("app stop shop", "is stopped", "app start"),
+        ("app stop shop --allow-downtime", "is stopped", "app start"),
         ("app freeze shop --reason sale", "is frozen", "app unfreeze"),
-        ("node drain n1 --force", "are drained", "node undrain"),
+        ("node drain n1 --force --allow-downtime", "are drained", "node undrain"),
     ] {
         user.runs(cause).await;
         let refusal = user.is_refused("app restart shop", reason).await;
@@ -335,7 +335,7 @@ async fn hints_lead_through_the_loss_and_replacement_of_a_host() {
     test.wait_until_app_is_healthy(APP).await;
 
     // This is refused until the new node has caught up.
-    user.soon_runs("app stop shop").await;
+    user.soon_runs("app stop shop --allow-downtime").await;
     test.cluster.kill_daemon(0).unwrap();
     user.soon_runs("app remove shop --yes").await;
     let refusal = user.is_refused(&apply, "still being removed").await;

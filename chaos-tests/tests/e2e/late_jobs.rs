@@ -26,11 +26,14 @@ async fn a_late_job_changes_nothing_and_a_job_can_wait_for_a_rollout() {
     )
     .await;
     assert!(!checkout.directory.join("_build").exists());
-    says(&checkout, 0, "deploy --yes", &["is not an ancestor of this one", "is completed"]).await;
+    says(&checkout, 0, "deploy --dry-run", &["risk (--force)", "is older than the deployed commit"]).await;
+    let refusal = checkout.expect(1, "deploy --yes").await.unwrap();
+    let named = refusal.split("name the release: `relupctl ").nth(1).unwrap().split('`').next().unwrap();
+    says(&checkout, 0, named, &["is completed"]).await;
 
     checkout.edit(SPEC, "0s", "1h").unwrap();
     says(&checkout, 0, "app apply relupd.app.toml", &["spec applied"]).await;
-    says(&checkout, 0, "restart", &["started"]).await;
+    says(&checkout, 0, "restart --detach", &["started"]).await;
     checkout.directory = origin;
     says(&checkout, 1, "deploy --yes --only-newer", &["is in progress", "--wait"]).await;
     let mut job =

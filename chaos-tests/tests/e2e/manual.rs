@@ -66,7 +66,7 @@ async fn the_local_guide_shows_a_real_deploy_and_rollback() {
     checkout.edit(GREETING, "Hello,", "Welcome,").unwrap();
     checkout.commit("Welcome visitors").await.unwrap();
     check_sample(LOCAL_GUIDE, "a local hot deploy", &run("deploy --local --yes").await).unwrap();
-    check_sample(LOCAL_GUIDE, "a local rollback", &run("rollback --local --watch").await).unwrap();
+    check_sample(LOCAL_GUIDE, "a local rollback", &run("rollback --local").await).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,7 @@
 //! Deploys and rollbacks of releases with migrations.
 
 use crate::support::{TestCluster, assert_says};
+use chaos_tests::checkout::SPEC;
 use std::time::Duration;
 
 const MIGRATION: &str = "20270101120000_rename_title.exs";
@@ -36,6 +37,9 @@ async fn a_rollback_names_the_migrations_that_stay_asks_a_person_and_reports_fai
         .await
         .unwrap();
     checkout.commit("Show titles").await.unwrap();
+    assert_says(&checkout.expect(1, "deploy --yes").await.unwrap(), &["no task runs", "`task = []`"]);
+    checkout.edit(SPEC, "upgrade.bake", "task = []\nupgrade.bake").unwrap();
+    checkout.commit("Migrate by hand").await.unwrap();
     assert_says(&checkout.expect(0, "deploy --yes").await.unwrap(), &["1 new migration", "1_create.exs"]);
 
     checkout.shell(&format!("touch priv/repo/migrations/{MIGRATION}; mv ../title ../name")).await.unwrap();
@@ -48,7 +52,8 @@ async fn a_rollback_names_the_migrations_that_stay_asks_a_person_and_reports_fai
 
     let kept = format!("stay applied: {MIGRATION}");
     let declined = test.on_terminal(1, "rollback hello", "n\n").await;
-    assert_says(&declined, &[&kept, "Roll back anyway?", "nothing was changed"]);
+    assert_says(&declined, &[&kept, "Continue anyway?", "nothing was changed"]);
+    assert_says(&checkout.expect(1, "rollback --yes").await.unwrap(), &[&kept, "`--force`"]);
     let proxy = test.cluster.proxy(0);
     assert_eq!(proxy.get("hello.test", "/", "").await.unwrap().status, 200);
 
@@ -59,7 +64,7 @@ async fn a_rollback_names_the_migrations_that_stay_asks_a_person_and_reports_fai
         }
     };
     let in_script = tokio::select! {
-        output = checkout.expect(0, "rollback --watch") => output.unwrap(),
+        output = checkout.expect(0, "rollback --force") => output.unwrap(),
         never = visitors => never,
     };
     assert_says(&in_script, &[&kept, "requests failed after the rollback", "if a migration is the cause"]);

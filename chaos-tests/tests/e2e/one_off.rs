@@ -23,7 +23,7 @@ async fn a_command_runs_on_another_node_while_the_app_is_stopped() {
     let ctl = &crowd.ctl;
     assert_says(&ctl.expect_refusal(&["run", APP, "eval", "ok."]).await.unwrap(), &["not installed"]);
     completed(&ctl.roll(APP, OLD).await.unwrap()).unwrap();
-    ctl.run(&["app", "stop", APP]).await.unwrap();
+    ctl.run(&["app", "stop", APP, "--allow-downtime"]).await.unwrap();
 
     let code = r#"P = os:getenv("PASSWORD"), io:format("~s has ~b~n", [P, length(P)]), halt(7)."#;
     let ended = ctl.try_run(&["app", "run", APP, "--node", "n2", "eval", code]).await.unwrap();

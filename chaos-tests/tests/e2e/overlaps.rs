@@ -55,7 +55,7 @@ async fn no_request_is_lost_in_an_upgrade_or_rollback_and_an_unhealthy_instance_
     };
     wait::until("the log line shows its slot", PATIENCE, is_logged).await.unwrap();
 
-    app.ctl.run(&["app", "stop", APP]).await.unwrap();
+    app.ctl.run(&["app", "stop", APP, "--allow-downtime"]).await.unwrap();
     let is_refused = async || Ok(std::net::TcpStream::connect(app.apps[0].1).err());
     wait::until("clients are refused, and not left hanging", PATIENCE, is_refused).await.unwrap();
 }

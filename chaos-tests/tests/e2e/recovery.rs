@@ -200,7 +200,7 @@ async fn a_restored_host_installs_its_apps_again() {
     let (ctl, backup) = (test.ctl(), test.path().join("backup").to_string_lossy().into_owned());
     ctl.run(&["cluster", "backup", &backup, "--unencrypted"]).await.unwrap();
     // The drain returns once the VM has stopped.
-    ctl.run(&["node", "drain", "n1", "--force"]).await.unwrap();
+    ctl.run(&["node", "drain", "n1", "--force", "--allow-downtime"]).await.unwrap();
     test.cluster.kill_daemon(0).unwrap();
     fs::remove_dir_all(test.cluster.members()[0].state_dir()).unwrap();
     fs::remove_dir_all(crowd.directory.join("n1/opt")).unwrap();

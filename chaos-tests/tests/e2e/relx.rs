@@ -43,7 +43,7 @@ hooks.before_stop = ["bin/announce", "out", "DIR/output/hooks"]"#;
     assert_eq!(fs::read_to_string(output.join("hooks")).unwrap(), "in 1.0.0\nout 1.0.0\nin 2.0.0\n");
 
     fs::remove_dir_all(output).unwrap();
-    let drained = crowd.ctl.try_run(&["node", "drain", "n1", "--force"]).await.unwrap();
+    let drained = crowd.ctl.try_run(&["node", "drain", "n1", "--force", "--allow-downtime"]).await.unwrap();
     assert_eq!(drained.code, 1, "{}", drained.stdout);
     assert_says(&drained.stdout, &["before_stop", "output/hooks"]);
     assert_says(&crowd.ctl.run(&["events"]).await.unwrap().stdout, &["before_stop"]);

@@ -58,7 +58,7 @@ async fn the_first_deploy_after_a_removal_installs_the_same_or_another_release()
     let crowd = Crowd::install(&test.cluster, "").await.unwrap();
     for (version, is_stopped) in [(OLD, false), (NEW, true), (OLD, false)] {
         if is_stopped {
-            crowd.ctl.run(&["app", "stop", APP]).await.unwrap();
+            crowd.ctl.run(&["app", "stop", APP, "--allow-downtime"]).await.unwrap();
             let marker = crowd.directory.join("n1/opt/crowd/.stopped");
             wait::until("the app is stopped", PATIENCE, async || Ok(marker.exists().then_some(())))
                 .await

@@ -59,7 +59,7 @@ impl Site {
         let (ctl, size) = (self.test.ctl(), self.test.cluster.members().len());
         let backup = self.test.path().join("backup").to_string_lossy().into_owned();
         ctl.run(&["cluster", "backup", &backup, "--unencrypted"]).await.unwrap();
-        self.says(0, "app stop hello", &[]).await;
+        self.says(0, "app stop hello --allow-downtime", &[]).await;
         wait::until("every VM has stopped", PATIENCE, async || {
             let shown: serde_json::Value = ctl.json(&["app", "show", "hello"]).await?;
             let instances = shown["instances"].as_array().cloned().unwrap_or_default();

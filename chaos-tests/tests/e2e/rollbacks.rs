@@ -23,6 +23,8 @@ async fn a_rollback_after_a_failed_deploy_asks_and_versions_select_releases() {
         &[&format!("hello now runs {good}"), "Welcome visitors", "1 of 1 instances are healthy"],
     );
 
+    says(&checkout, 1, "deploy --yes", &["`--retry`"]).await;
+    says(&checkout, 1, "rollback --yes", &["has already been rolled back", "`--to 1.0.0`"]).await;
     let declined = test.on_terminal(1, "rollback hello", "n\n").await;
     assert_says(&declined, &["has already been rolled back", "\"Add a spec\"", "nothing was changed"]);
     says(&checkout, 0, &format!("quarantine lift {broken}"), &["quarantine lifted"]).await;
@@ -31,7 +33,10 @@ async fn a_rollback_after_a_failed_deploy_asks_and_versions_select_releases() {
     let first = checkout.shell("git rev-parse --short=7 HEAD~2").await.unwrap();
     says(&checkout, 0, &format!("rollback --to {first} --dry-run"), &["hello back to 1.0.0 "]).await;
     assert_says(&test.on_terminal(0, "rollback hello --to 1.0.0", "").await, &["is completed"]);
-    says(&checkout, 0, &format!("deploy --yes {good}"), &["is completed"]).await;
+    says(&checkout, 1, &format!("deploy --yes {good}"), &["and this deploys it again", "`--retry`"]).await;
+    says(&checkout, 0, &format!("plan hello {good}"), &["risk (--retry)", "--retry --watch`"]).await;
+    says(&checkout, 1, "rollout start hello", &["and this deploys it again", "`--retry`"]).await;
+    says(&checkout, 0, &format!("deploy --yes --retry {good}"), &["is completed"]).await;
     says(&checkout, 1, "logs helo", &["did you mean hello?"]).await;
 }
 

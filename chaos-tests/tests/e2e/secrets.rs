@@ -40,7 +40,7 @@ io:format("no table products ~ts ~p ~tp ~w ~P ~s~n", [P, B, P, B, B, 5, uri_stri
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn importing_the_file_of_another_environment_asks_a_person_and_warns_a_script() {
+async fn importing_the_file_of_another_environment_asks_a_person_and_refuses_a_script() {
     let test = TestCluster::formed(1).await;
     let path = |name: &str| test.path().join(name).to_string_lossy().into_owned();
     let ada = path("ada");
@@ -53,8 +53,10 @@ async fn importing_the_file_of_another_environment_asks_a_person_and_warns_a_scr
         path(".env.production")
     );
     let warning = "is named after production, but its secrets go to e2e-staging";
-    assert_says(&test.on_terminal(1, &import, "n\n").await, &[warning, "nothing was changed"]);
-    let imported = test.ctl().run(&Vec::from_iter(import.split(' '))).await.unwrap();
+    assert_says(&test.on_terminal(1, &import, "n\n").await, &[warning, "no secret was set"]);
+    let with = |flag| Vec::from_iter(import.split(' ').chain([flag]));
+    assert_says(&test.ctl().expect_refusal(&with("--yes")).await.unwrap(), &[warning, "`--force`"]);
+    let imported = test.ctl().run(&with("--force")).await.unwrap();
     assert_says(&imported.stderr, &["using environment e2e-staging", warning]);
     assert_says(&imported.stdout, &["secret A set"]);
 }

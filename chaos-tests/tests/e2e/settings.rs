@@ -141,7 +141,7 @@ async fn an_app_leaves_a_node_is_renamed_and_is_removed() {
     let output = ctl.expect_refusal(&["app", "apply", &file]).await.unwrap();
     assert_says(&output, &[&root.to_string_lossy(), "relupctl app stop shop"]);
     assert!(AppSnapshot::take(apps[0].1).await.unwrap().is_same_vm(&first[0]));
-    ctl.run(&["app", "stop", APP]).await.unwrap();
+    ctl.run(&["app", "stop", APP, "--allow-downtime"]).await.unwrap();
     wait_until_gone(&first[0]).await;
     ctl.run(&["app", "apply", &file]).await.unwrap();
     let renamed = AppSnapshot::wait_for_version(apps[0].1, "0.1.0", PATIENCE).await.unwrap();

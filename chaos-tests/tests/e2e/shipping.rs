@@ -88,13 +88,7 @@ async fn the_cookie_changes_only_if_the_project_changes_it() {
     assert_eq!(deployed(&test, "releases/COOKIE").await.unwrap(), own);
     colleague.edit(SPEC, "upgrade.bake", "keep = 5\nupgrade.bake").unwrap();
     says(&colleague, 0, "deploy --yes", &["already uploaded", "spec applied"]).await;
-    says(
-        &checkout,
-        0,
-        "deploy --dry-run",
-        &["undoes changes to the spec that were made after the deployed commit: keep"],
-    )
-    .await;
+    says(&checkout, 0, "deploy --dry-run", &["spec changes: keep"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -121,7 +115,7 @@ async fn a_deploy_stops_if_a_colleague_deploys_or_rolls_back_during_its_build() 
         ("deploy --yes", "rollback --watch", 1, &["rolled back to 1.0.0 (rollout r3"]),
         (
             "deploy --yes --force",
-            "deploy --yes",
+            "deploy --yes --retry",
             0,
             &["is not an ancestor of this one", "Hot upgrade from 1.0.0+g"],
         ),

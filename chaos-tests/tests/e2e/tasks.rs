@@ -93,11 +93,11 @@ after_start = ["/bin/sh", "-c", "echo in $0 $1 >> DIR/hooks", "{{node.name}}"]
     expect("in n1 restart\n").await;
     assert_phase(&ctl.roll_by(&["app", "restart", APP]).await.unwrap(), "completed");
     expect("out n1 restart\nin n1 restart\n").await;
-    ctl.run(&["app", "stop", APP]).await.unwrap();
+    ctl.run(&["app", "stop", APP, "--allow-downtime"]).await.unwrap();
     expect("out n1 stop\n").await;
     ctl.run(&["app", "start", APP]).await.unwrap();
     expect("in n1 start\n").await;
-    ctl.run(&["node", "drain", "n1", "--force"]).await.unwrap();
+    ctl.run(&["node", "drain", "n1", "--force", "--allow-downtime"]).await.unwrap();
     expect("out n1 drain\n").await;
     ctl.run(&["node", "undrain", "n1"]).await.unwrap();
     expect("in n1 start\n").await;

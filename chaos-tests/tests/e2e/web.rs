@@ -86,7 +86,7 @@ async fn an_operator_follows_and_controls_rollouts() {
         .unwrap(),
         serde_json::json!([0, false])
     );
-    desk.press("[data-action^=rollback]").await.unwrap();
+    desk.press_despite("[data-action^=rollback]", "has already been rolled back").await.unwrap();
     desk.shows(&["Rollback r", "back to", "Nodes"]).await.unwrap();
     desk.press("[data-action^=abort]").await.unwrap();
     desk.shows(&["aborted", "1.0.0 rolled back"]).await.unwrap();

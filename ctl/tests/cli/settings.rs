@@ -55,7 +55,7 @@ async fn applying_a_spec_shows_what_changes_and_when() {
         change(v1::Effect::Leave, "nodes.labels", "web-3"),
         change(v1::Effect::AtOnce, "upgrade.canary", ""),
     ];
-    let applied = v1::ApplyAppResponse { app: Some(app()), unheeded: Vec::new(), changes };
+    let applied = v1::ApplyAppResponse { app: Some(app()), changes, ..Default::default() };
     let daemon = Prepared::default().with(applied).listen();
     fs::write(daemon.directory().join("app.toml"), "name = \"shop\"\n").unwrap();
     snapshot(&daemon, "app_apply_changes", "app apply app.toml").await;
@@ -137,7 +137,7 @@ async fn restart_and_rollback_each_take_one_command() {
             .with(v1::DiffAppResponse::default())
     };
     let daemon = running(planned(vec![restarts(1, "a restart was requested")], restart)).listen();
-    snapshot(&daemon, "app_restart", "app restart shop --node web-1").await;
+    snapshot(&daemon, "app_restart", "app restart shop --node web-1 --detach").await;
     let back = |plan: &mut v1::Plan| {
         plan.set_goal(v1::PlanGoal::Earlier);
         plan.settings = "s3".to_owned();
@@ -145,15 +145,15 @@ async fn restart_and_rollback_each_take_one_command() {
     };
     let daemon = running(planned(vec![step(1, passed()), step(2, passed())], back)).listen();
     snapshot(&daemon, "rollback_dry_run", "rollback shop --dry-run").await;
-    snapshot(&daemon, "rollback", "rollback shop").await;
+    snapshot(&daemon, "rollback", "rollback shop --detach").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watched_restart_exits_with_the_result_of_its_rollout() {
+async fn a_restart_exits_with_the_result_of_its_rollout() {
     let reverted = rollout(summary("r2", v1::Phase::Reverted, ""), Vec::new());
     let changes = vec![v1::WatchRolloutResponse { rollout: Some(reverted), waiting_for: Vec::new() }];
     let daemon = planned(vec![restarts(1, "a restart was requested")], |_| {}).with(changes).listen();
-    let assert = daemon.run(&["app", "restart", "shop", "--watch"]).await.code(3);
+    let assert = daemon.run(&["app", "restart", "shop"]).await.code(3);
     let stdout = text(&assert.get_output().stdout);
     assert!(stdout.contains("rollout r2 is rolled back"), "{stdout}");
 }

@@ -356,7 +356,7 @@ async fn an_app_is_described_started_and_stopped() {
     let new = v1::App { current: String::new(), ..app() };
     let note = "`[environment]` has no effect with `kind = \"systemd\"`; set PORT in /etc/relupd/apps/shop.env on each host";
     let daemon = Prepared::default()
-        .with(v1::ApplyAppResponse { app: Some(new), unheeded: vec![note.to_owned()], changes: Vec::new() })
+        .with(v1::ApplyAppResponse { app: Some(new), unheeded: vec![note.to_owned()], ..Default::default() })
         .with(v1::ListAppsResponse { apps: vec![app()] })
         .with(v1::GetAppResponse { app: Some(app()), history: Vec::new() })
         .with(v1::StartAppResponse { app: Some(app()) })
@@ -367,7 +367,7 @@ async fn an_app_is_described_started_and_stopped() {
     snapshot(&daemon, "app_list", "app list").await;
     snapshot(&daemon, "app_show", "app show shop").await;
     snapshot(&daemon, "app_start", "app start shop").await;
-    snapshot(&daemon, "app_stop", "app stop shop").await;
+    snapshot(&daemon, "app_stop", "app stop shop --allow-downtime").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

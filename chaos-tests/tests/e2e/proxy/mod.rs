@@ -82,7 +82,7 @@ async fn apps_share_a_host_by_domain_and_clients_get_a_page_while_one_is_unavail
     exceed_the_limit_of_a_hold(&shop).await;
 
     shop.wait_for_status(DOMAIN, "/.relupd/health/shop", 200).await;
-    shop.test.ctl().run(&["app", "stop", APP]).await.unwrap();
+    shop.test.ctl().run(&["app", "stop", APP, "--allow-downtime"]).await.unwrap();
     shop.wait_for_status(DOMAIN, "/.relupd/health/shop", 503).await;
     assert_eq!(shop.wait_for_status(DOMAIN, "/info", 503).await, OWN_PAGE);
     assert_eq!(shop.proxy.health("greeter").await.unwrap(), 200);

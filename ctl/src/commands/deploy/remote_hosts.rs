@@ -36,7 +36,7 @@ fn hosts<'v>(name: &str, value: &'v str) -> Vec<&'v str> {
     let found = Vec::from_iter(found.map(|host| host.as_str()));
     // `PHX_HOST` is the app's own name.
     let is_host = name != "PHX_HOST" && ["HOST", "HOSTNAME"].iter().any(|end| name.ends_with(end));
-    if found.is_empty() && is_host { vec![value.strip_suffix(':').unwrap_or(value)] } else { found }
+    if found.is_empty() && is_host { vec![value] } else { found }
 }
 
 /// A path is a local socket, and a template is this node's address or one of the local cluster's own secrets.

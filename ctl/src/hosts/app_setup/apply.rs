@@ -41,7 +41,7 @@ pub(crate) fn set_up(
         ensure!(
             !host::is_active(unit)?,
             "app {app} is running in {unit}";
-            hint: "to keep that unit, add `--unit {unit}`; to change it, run `relupctl app stop {app}` first"
+            hint: "to keep that unit, add `--unit {unit}`; to change it, run `relupctl app stop {app} --allow-downtime` first"
         );
     }
     // The node catches up as soon as the app is prepared, and needs the proxy by then.
@@ -82,7 +82,7 @@ fn refuse_root_in_use(setup: &Setup, format: OutputFormat) -> anyhow::Result<()>
         {
             bail!(
                 "app {app} runs from {} as user {}", setup.root.display(), other.user;
-                hint: "run `relupctl app stop {app}`, or use another --root"
+                hint: "run `relupctl app stop {app} --allow-downtime`, or use another --root"
             );
         }
     }

@@ -70,6 +70,7 @@ fn two_lines_are_enough() {
             explicit: ExplicitRefusals::default(),
             gates: None,
             window: Default::default(),
+            branches: false,
             overlap: None,
             method: MethodPolicy::Auto,
             canary: 1,

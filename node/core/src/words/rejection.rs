@@ -182,7 +182,7 @@ pub fn rejection(rejection: &Rejection, names: &dyn Names) -> Message {
         }
         Rejection::RootTaken { app, node, root } => message!(
             "app {app} already runs from {root} on node {}", name(*node);
-            hint: "give this app its own `root`, or stop the other app with `relupctl app stop {app}`"
+            hint: "give this app its own `root`, or stop the other app with `relupctl app stop {app} --allow-downtime`"
         ),
         Rejection::DomainTaken { app, domain: Some(domain) } => message!(
             "domain {domain} belongs to app {app}";

@@ -117,6 +117,7 @@ const OF_THE_CLUSTER: [&str; 24] = [
     "nodes.labels",
     "upgrade.already_unhealthy",
     "upgrade.bake",
+    "upgrade.branches",
     "upgrade.canary",
     "upgrade.canary_bake",
     "upgrade.drain",

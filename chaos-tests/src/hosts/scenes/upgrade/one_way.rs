@@ -88,7 +88,8 @@ async fn by_command(
 
     let load = LoadClient::start_patiently(&hosts.apps(), &hosts.directory().join("upgrade.log"))?;
     let before = checks::app_vms(hosts).await?;
-    let output = ctl.run(&upgrade).await?;
+    expect_refusal(ctl, &upgrade, "`--force`").await?;
+    let output = ctl.run(&[&upgrade[..], &["--force"]].concat()).await?;
     let said = output.stderr + &output.stdout;
     show.block(said.trim_end());
     ensure!(said.contains("cannot be undone") && said.contains("manage no apps"), "no warnings: {said}");

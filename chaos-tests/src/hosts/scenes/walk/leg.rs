@@ -78,13 +78,15 @@ impl Walk<'_> {
             OperatorOrder::Start => {
                 let Some(made) = self.plans.last() else { return Ok(()) };
                 let id = made.plan.id.clone();
-                let started = checks::try_json::<RolloutJson>(ctl, &["rollout", "start", &id]).await?;
+                let started =
+                    checks::try_json::<RolloutJson>(ctl, &["rollout", "start", &id, "--retry"]).await?;
                 self.newest = started.map(|rollout| rollout.summary.id).or(self.newest.take());
             }
             OperatorOrder::StartStale => {
                 let old = self.plans.first().filter(|made| made.after < self.rollouts.len());
                 let Some(id) = old.map(|made| made.plan.id.clone()) else { return Ok(()) };
-                let started = checks::try_json::<RolloutJson>(ctl, &["rollout", "start", &id]).await?;
+                let started =
+                    checks::try_json::<RolloutJson>(ctl, &["rollout", "start", &id, "--retry"]).await?;
                 ensure!(started.is_none(), "the stale plan {id} was started again");
             }
             OperatorOrder::Pause => self.order_newest(ctl, &["pause"]).await.map(drop)?,
