@@ -14,7 +14,9 @@ async fn a_freeze_and_a_closed_window_stop_all_but_rollbacks_and_overrides() {
             &ctl.expect_refusal(&["rollout", "start", &plan]).await.unwrap(),
             &[expected, "--override"],
         );
-        ctl.run(&["rollout", "start", &plan, "--override", "urgent fix", "--watch"]).await.unwrap();
+        ctl.run(&["rollout", "start", &plan, "--override", "urgent fix", "--retry", "--watch"])
+            .await
+            .unwrap();
         assert_says(&ctl.run(&["events", "--last", "0"]).await.unwrap().stdout, &["overridden: urgent fix"]);
         ctl.run(&["rollback", APP, "--watch"]).await.unwrap();
     };

@@ -192,7 +192,7 @@ async fn a_spec_that_refuses_unreachable_nodes_keeps_its_meaning_and_the_hints_h
         .await;
 
     test.apply_fake(patient).await;
-    ctl.run(&["rollback", APP, "--watch", "--skip-node", "n3"]).await.unwrap();
+    ctl.run(&["rollback", APP, "--to", "0.1.0", "--skip-node", "n3"]).await.unwrap();
     ctl.run(&["node", "drain", "n3", "--keep-apps"]).await.unwrap();
     assert_eq!(ctl.roll(APP, "0.2.0").await.unwrap().summary.phase, "completed");
 }

@@ -139,10 +139,10 @@ async fn a_later_commit_is_deployed(size: u8) -> Site {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_host_gets_the_same_commit_back_and_the_hint_of_a_refused_rollback_works() {
     let site = the_same_commit_is_deployed_again(1).await;
-    let hint = format!("check out commit {} and run `relupctl deploy`", site.first);
+    let hint = format!("check out commit {} and run `relupctl deploy --force`", site.first);
     site.says(1, "rollback --watch", &["no node has the files of hello 1.0.0+g", &hint]).await;
     site.checkout.shell(&format!("git checkout -q {}; rm -rf _build", site.first)).await.unwrap();
-    site.says(0, "deploy --yes", &["is completed"]).await;
+    site.says(0, "deploy --yes --force", &["is completed"]).await;
     site.assert_serves("Hello,").await;
     assert_eq!(site.migrations(), 2, "a downgrade runs no task");
 }

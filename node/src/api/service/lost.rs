@@ -46,7 +46,10 @@ fn remedy(state: &ClusterState, draft: &Draft) -> String {
             commit.id
         ),
         Some((version, commit)) => {
-            format!("to build {version} again, check out commit {:.7} and run `relupctl deploy`", commit.id)
+            format!(
+                "to build {version} again, check out commit {:.7} and run `relupctl deploy --force`",
+                commit.id
+            )
         }
         None => "check out the source that should run, and run `relupctl deploy`".to_owned(),
     }
