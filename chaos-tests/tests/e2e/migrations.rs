@@ -24,7 +24,7 @@ const SERVER: &str = r#"
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rollback_names_the_migrations_that_stay_asks_a_person_and_reports_failing_requests() {
+async fn a_rollback_across_a_migration_is_a_risk_and_returns_if_it_takes_the_site_down() {
     let mut test = TestCluster::prepared(1).await;
     test.cluster.enable_proxies().unwrap();
     test.cluster.form().await.unwrap();
@@ -63,11 +63,18 @@ async fn a_rollback_names_the_migrations_that_stay_asks_a_person_and_reports_fai
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
-    let in_script = tokio::select! {
-        output = checkout.expect(0, "rollback --force") => output.unwrap(),
-        never = visitors => never,
+    let rollbacks = async {
+        let returned = checkout.expect(3, "rollback --force").await.unwrap();
+        assert_says(&returned, &[&kept, "5xx", "`--allow-downtime`"]);
+        assert_eq!(proxy.get("hello.test", "/", "").await.unwrap().status, 200);
+        let kept = checkout.expect(0, "rollback --force --allow-downtime").await.unwrap();
+        assert_says(&kept, &["is completed", "failed"]);
+        assert_eq!(proxy.get("hello.test", "/", "").await.unwrap().status, 500);
     };
-    assert_says(&in_script, &[&kept, "requests failed after the rollback", "if a migration is the cause"]);
+    tokio::select! {
+        () = rollbacks => {}
+        never = visitors => never,
+    }
 
     // A later release no longer has the migration, but the database still does.
     checkout.shell(&format!("cd priv/repo/migrations; mv {MIGRATION} 3_index.exs")).await.unwrap();

@@ -41,7 +41,7 @@ async fn a_rollback_after_a_failed_deploy_asks_and_versions_select_releases() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replaced_secret_is_named_by_a_restart_and_by_a_rollback_which_can_keep_it() {
+async fn a_restart_applies_a_replaced_secret_and_a_rollback_keeps_it() {
     let test = TestCluster::formed(1).await;
     let (checkout, _) = hello(&test).await;
     checkout.edit(SPEC, "PORT =", "A = '{{secret.A}}', B = 'a:${HIDDEN}', PORT =").unwrap();
@@ -59,18 +59,50 @@ async fn a_replaced_secret_is_named_by_a_restart_and_by_a_rollback_which_can_kee
 
     checkout.write("../second", "A=second").unwrap();
     says(&checkout, 0, "secrets import ../second", &["secret A replaced", "run `relupctl deploy`"]).await;
-    says(&checkout, 0, "restart --watch", &["\"Use a secret\"", "stay pending: secret.A"]).await;
+    let runs_with = async |value| says(&checkout, 0, "app rpc System.get_env(~s(A))", &[value]).await;
+    for keeping in ["restart --keep-settings", "restart --node n1"] {
+        says(&checkout, 0, keeping, &["\"Use a secret\"", "stay pending: secret.A"]).await;
+        runs_with("first").await;
+    }
+    says(&checkout, 0, "restart", &["new values of these secrets: A", "is completed"]).await;
+    runs_with("second").await;
+    says(&checkout, 1, "rollback", &["their earlier values: A", "`--restore-secrets`"]).await;
 
+    checkout.write("../third", "A=third").unwrap();
+    says(&checkout, 0, "secrets import ../third", &["secret A replaced"]).await;
     checkout.edit("lib/server.ex", "reuseaddr: true", "reuseaddr: true, nodelay: true").unwrap();
     checkout.edit(SPEC, "upgrade.bake", "service.memory_max = '90%'\nupgrade.bake").unwrap();
+    checkout.edit(SPEC, "PORT =", "C = 'new', PORT =").unwrap();
     checkout.commit("Send without delay").await.unwrap();
     says(&checkout, 0, "deploy --yes", &["is completed"]).await;
-    let declined = test.on_terminal(1, "rollback hello", "n\n").await;
-    assert_says(
-        &declined,
-        &["their earlier values: A", "--keep-settings", "do not go back: service.memory_max"],
-    );
-    says(&checkout, 0, "rollback --keep-settings --watch", &["hello back to 1.0.0 ", "is completed"]).await;
+    let rolled_back = checkout.expect(0, "rollback").await.unwrap();
+    assert_says(&rolled_back, &["keep their running values: A", "do not go back: service.memory_max"]);
+    runs_with("third").await;
+    says(&checkout, 0, "app rpc System.get_env(~s(C))", &["nil"]).await;
     says(&checkout, 1, "rollback --to 1.0.0", &["already runs 1.0.0"]).await;
-    says(&checkout, 0, "app rpc System.get_env(~s(A))", &["second"]).await;
+
+    let (_, hint) = rolled_back.split_once("after this rollback, run `relupctl ").unwrap();
+    let restore = hint.split('`').next().unwrap();
+    says(&checkout, 1, restore, &["their earlier values: A", "`--restore-secrets`"]).await;
+    says(&checkout, 0, &format!("{restore} --restore-secrets"), &["is completed"]).await;
+    runs_with("second").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_to_an_unhealthy_release_completes_only_with_allow_downtime() {
+    let test = TestCluster::formed(1).await;
+    let (checkout, _) = hello(&test).await;
+    let table = test.path().join("table");
+    std::fs::write(&table, "").unwrap();
+    let spec = std::fs::read_to_string(checkout.directory.join(SPEC)).unwrap();
+    let check = format!("{{ name = 'table', exec = ['/usr/bin/test', '-e', {table:?}] }}, ");
+    checkout.edit(SPEC, "check = [", &format!("check = [{check}")).unwrap();
+    says(&checkout, 0, "deploy --yes", &["is completed"]).await;
+    checkout.write(SPEC, &spec).unwrap();
+    checkout.edit(GREETING, "Hello,", "Welcome,").unwrap();
+    says(&checkout, 0, "deploy --yes", &["is completed"]).await;
+
+    std::fs::remove_file(table).unwrap();
+    says(&checkout, 3, "rollback", &["`--allow-downtime`", "1 of 1 instances are healthy"]).await;
+    says(&checkout, 0, "rollback --allow-downtime", &["hello back to 1.0.0", "is completed"]).await;
 }
