@@ -78,7 +78,8 @@ async fn an_app_that_is_already_running_is_reported_and_adopted() {
     let preview = ctl.run(&["app", "adopt", APP, "--dry-run"]).await.unwrap().stdout;
     assert_says(&preview, &["shop-by-hand@", "nonode@nohost", "COLOUR"]);
     assert!(AppSnapshot::take(address).await.unwrap().is_same_vm(&by_hand));
-    let adopted = ctl.roll_by(&["app", "adopt", APP]).await.unwrap();
+    assert_says(&ctl.expect_refusal(&["app", "adopt", APP]).await.unwrap(), &["COLOUR", "`--force`"]);
+    let adopted = ctl.roll_by(&["app", "adopt", APP, "--force"]).await.unwrap();
     assert_eq!(adopted.summary.phase, "completed", "{}", adopted.summary.reason);
     assert!(!by_hand.process.is_alive());
     test.wait_until_all_run("0.1.0").await.unwrap();

@@ -96,7 +96,7 @@ async fn a_rollback_to_an_unhealthy_release_completes_only_with_allow_downtime()
     std::fs::write(&table, "").unwrap();
     let spec = std::fs::read_to_string(checkout.directory.join(SPEC)).unwrap();
     let check = format!("{{ name = 'table', exec = ['/usr/bin/test', '-e', {table:?}] }}, ");
-    checkout.edit(SPEC, "check = [", &format!("check = [{check}")).unwrap();
+    checkout.edit(SPEC, "100, check = [", &format!("20, check = [{check}")).unwrap();
     says(&checkout, 0, "deploy --yes", &["is completed"]).await;
     checkout.write(SPEC, &spec).unwrap();
     checkout.edit(GREETING, "Hello,", "Welcome,").unwrap();

@@ -7,7 +7,6 @@ use super::start::{Override, start};
 use crate::connection::{Session, present};
 use crate::error::exit::Exit;
 use crate::prompt::risk::{Consent, Risks, UNCHANGED};
-use crate::scope::time_limit;
 use crate::view::plan::{destination, ending, passed_over, rollback_settings};
 use crate::view::{migrations, plan_nodes, risks};
 use clap::Args;
@@ -30,20 +29,8 @@ pub(crate) struct UnreviewedArgs {
     pub(crate) skip: SkipArgs,
 }
 
-/// Creates a plan and starts it. The plan skips the preflight checks, because the rollout runs them.
-pub(crate) async fn plan_and_start(
-    request: v1::CreatePlanRequest,
-    session: Session,
-    watch: bool,
-    exception: Override,
-) -> anyhow::Result<Exit> {
-    let request = v1::CreatePlanRequest { unchecked: true, ..request };
-    let plan = present(time_limit::call(&session, session.plans().create_plan(request)).await?.plan)?;
-    let consent = Consent::new(session.format, false);
-    start(session, plan.id, watch, exception, consent).await
-}
-
-/// The same for a restart or a rollback, which leave out dead hosts. `consent` has the command's own flags.
+/// Plans and starts a restart or a rollback, which leave out dead hosts. The plan skips the preflight checks, because the
+/// rollout runs them. `consent` has the command's own flags.
 pub(crate) async fn start_with_consent(
     request: v1::CreatePlanRequest,
     session: Session,

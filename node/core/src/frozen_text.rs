@@ -4,6 +4,9 @@
 use crate::format::FactOrText;
 use crate::state::rollout::failure::{Cause, Failure};
 
+/// Starts each result of the check `adopted-variables` that lists variables which the app would lose.
+pub const DROPPED_VARIABLES: &str = "dropped: ";
+
 /// Marks the error of an installation whose `upgrade.after_load` failed. The VM writes it, the state quotes it, and daemons
 /// of every version plan by it. It is the key's name, so the words around it may change.
 pub const AFTER_LOAD: &str = "`after_load` ";

@@ -99,7 +99,7 @@ async fn adopt(hosts: &ContainerHosts, samples: &Samples) -> anyhow::Result<()> 
     says(&names, &["COLOUR"])?;
     hosts.apply(&spec("4000", "upgrade.checks.node-name = \"warn\"")).await?;
 
-    let aborted: crate::ctl::RolloutJson = ctl.json(&["app", "adopt", APP]).await?;
+    let aborted: crate::ctl::RolloutJson = ctl.json(&["app", "adopt", APP, "--force"]).await?;
     asked_to_stop(&ctl, hosts.all()[0].name()).await?;
     ctl.run(&["rollout", "abort", APP]).await?;
     let aborted = ctl.watch_to_end(&aborted.summary.id).await?.summary;
@@ -122,7 +122,8 @@ async fn adopt(hosts: &ContainerHosts, samples: &Samples) -> anyhow::Result<()> 
         }
         Ok(())
     };
-    let (watched, ()) = tokio::try_join!(ctl.run(&adopt[1..]), operator)?;
+    let adopt = [&adopt[1..], &["--force"]].concat();
+    let (watched, ()) = tokio::try_join!(ctl.run(&adopt), operator)?;
     says(&watched.stdout, &["as root on n1", "as root on n2", "is completed"])?;
     for (host, boot) in hosts.all().iter().zip(&boots) {
         ensure!(is_serving(host, 4000).await? != *boot, "{} still runs the old VM", host.name());

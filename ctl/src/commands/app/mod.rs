@@ -1,5 +1,6 @@
 //! `relupctl app`.
 
+mod adopt;
 mod certificate;
 mod console;
 mod dumps;
@@ -23,9 +24,8 @@ use crate::hosts::site_access;
 use crate::output::human;
 use crate::prompt::confirm::confirmed;
 use crate::prompt::risk::{Consent, Risks, UNCHANGED};
-use crate::rollout::plan;
 use crate::rollout::start::{Override, apply_spec};
-use crate::rollout::unreviewed::{UnreviewedArgs, plan_and_start, start_with_consent};
+use crate::rollout::unreviewed::{UnreviewedArgs, start_with_consent};
 use crate::scope::{Scope, time_limit};
 use crate::view::app::{app_text, apps_table};
 use crate::view::risks;
@@ -172,18 +172,7 @@ pub(crate) enum DaemonCommand {
     /// node. If that fails, the rollback restores the environment the app was running with. If the process belongs to
     /// another user, the rollout waits on each node for you to stop it, and a rollback uses the spec's environment.
     #[command(after_long_help = "Example:\n  relupctl app adopt shop --watch")]
-    Adopt {
-        /// Name of the app
-        app: String,
-        /// Watch the rollout until it finishes
-        #[arg(long, short)]
-        watch: bool,
-        /// Show the node names and variables that would change, without starting a rollout
-        #[arg(long, conflicts_with = "watch")]
-        dry_run: bool,
-        #[command(flatten)]
-        exception: Override,
-    },
+    Adopt(adopt::AdoptArgs),
     /// Keep rollouts of an app from starting
     ///
     /// Rollbacks, repairs and nodes that catch up are not affected, and a running rollout finishes. Deploys and restarts
@@ -330,8 +319,7 @@ impl DaemonCommand {
         matches!(
             self,
             Self::Restart(_)
-                | Self::Adopt { watch: true, .. }
-                | Self::Adopt { dry_run: true, .. }
+                | Self::Adopt(_)
                 | Self::Logs(_)
                 | Self::Console(_)
                 | Self::Rpc(_)
@@ -395,15 +383,7 @@ pub(crate) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
             let consent = Consent::new(format, unreviewed.yes);
             return start_with_consent(request, session, exception, unreviewed, consent).await;
         }
-        DaemonCommand::Adopt { app, watch, dry_run, exception } => {
-            let again = format!("relupctl app adopt {app} --dry-run");
-            let request =
-                v1::CreatePlanRequest { app, goal: v1::PlanGoal::Adopt.into(), ..Default::default() };
-            return match dry_run {
-                true => plan::show(request, &again, &session).await,
-                false => plan_and_start(request, session, watch, exception).await,
-            };
-        }
+        DaemonCommand::Adopt(args) => return adopt::run(session, args).await,
         DaemonCommand::Freeze { app, reason } => freeze::set(&session, app, reason).await?,
         DaemonCommand::Unfreeze { app } => freeze::set(&session, app, String::new()).await?,
         DaemonCommand::Maintenance { state, app } => maintenance::set(&session, app, state).await?,

@@ -3,6 +3,7 @@
 use crate::connection::{Session, answer};
 use crate::local::Local;
 use crate::project::{Project, Selected};
+use relupd_core::risk::{Risk, RiskKind};
 use relupd_core::spec::{AppSpec, Probe, is_wildcard};
 use relupd_core::{Message, message};
 use relupd_proto::api::v1;
@@ -59,6 +60,16 @@ pub(super) fn unchecked_origins(project: &Path, spec: &AppSpec) -> Option<Messag
             hint: "{redirect}list each domain in the endpoint's `check_origin`"
         )
     })
+}
+
+/// The risk of a spec with which Phoenix refuses the websockets of LiveViews, if it accepted them with the `applied` one.
+pub(super) fn breaks_live_views(project: &Path, applied: &AppSpec, next: &AppSpec) -> Option<Risk> {
+    let problem = |spec| wrong_phoenix_host(spec).or_else(|| unchecked_origins(project, spec));
+    // A project without this file is not built by Mix.
+    let has_live_view =
+        fs::read_to_string(project.join("mix.exs")).is_ok_and(|text| text.contains(":phoenix_live_view"));
+    let what = problem(next).filter(|_| has_live_view && problem(applied).is_none())?;
+    Some(Risk::new(RiskKind::PhoenixOrigin, what))
 }
 
 /// The lines of a Mix project's configuration, without comments.
@@ -241,5 +252,21 @@ mod tests {
         let anywhere = spec("nodes.labels.role = 'web'\n[proxy]");
         assert!(served_at(&anywhere, &nodes).ends_with("such as http://[fd00::2]"));
         assert!(served_at(&anywhere, &nodes[..2]).ends_with("on port 80"));
+    }
+
+    #[test]
+    fn only_a_change_that_breaks_live_views_is_a_risk() {
+        let project = tempfile::tempdir().unwrap();
+        let at = |domains: &str| {
+            let keys = format!(
+                "environment.PHX_HOST = 'a.org'\nproxy = {{ ports = [4000], domains = [{domains}] }}"
+            );
+            relupd_core::spec::parse(&format!("name = 'shop'\n{keys}")).unwrap()
+        };
+        let is_risk = |old, new| breaks_live_views(project.path(), &at(old), &at(new)).is_some();
+        assert!(!is_risk("'a.org'", "'b.org'"));
+        fs::write(project.path().join("mix.exs"), "{:phoenix_live_view, \"~> 1.1\"}").unwrap();
+        assert!(is_risk("'a.org'", "'b.org'") && is_risk("'a.org'", "'a.org', 'b.org'"));
+        assert!(!is_risk("'b.org'", "'b.org'") && !is_risk("'b.org'", "'a.org'"));
     }
 }

@@ -1,7 +1,7 @@
 //! Lists the risks of a deploy: those that the daemon has found, and those that only the checkout shows.
 
 use super::args::DeployArgs;
-use super::{remote_hosts, reverts};
+use super::{address, remote_hosts, reverts};
 use crate::connection::{Session, stored_spec};
 use crate::output::human;
 use crate::project::Selected;
@@ -52,6 +52,11 @@ impl PlannedDeploy<'_> {
             lost.retain(|entry| entry.is_domain() || !takes_branches);
             let undone = reverts::risk(project, target.env.as_deref(), self.deployed.commit(), &lost);
             risks.overrule(RiskKind::OverwritesSpec, undone);
+            let is_deployed = self.deployed.app.as_ref().is_some_and(|app| !app.current.is_empty());
+            let running = applied.as_ref().filter(|_| is_deployed);
+            risks.add(
+                running.and_then(|running| address::breaks_live_views(project.directory(), running, spec)),
+            );
         }
         let Some(plan) = &self.planned.plan else { return Ok(risks) };
         if !self.release.quarantined.is_empty() {

@@ -57,6 +57,10 @@ kinds! {
     MissingTask = "missing-task", FORCE;
     /// A task of `--local` may reach a real database.
     RemoteHost = "remote-host", FORCE;
+    /// Phoenix would refuse the websockets of LiveViews on a domain.
+    PhoenixOrigin = "phoenix-origin", FORCE;
+    /// An adopted app restarts without variables that it has now.
+    DropsVariables = "drops-variables", FORCE;
     /// The last deploy has failed, so a rollback removes the good revision before it.
     AlreadyRolledBack = "already-rolled-back", TO;
     /// An earlier release meets a migrated database.

@@ -18,6 +18,7 @@ use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
 use relupd_core::checks::CheckName;
 use relupd_core::driver::{Check, CheckResult};
+use relupd_core::frozen_text::DROPPED_VARIABLES;
 use relupd_core::ids::{Digest, ReleaseVersion};
 use relupd_core::slots::Slot;
 use relupd_core::spec::DistributionMode;
@@ -297,12 +298,12 @@ fn kept_variables(had: &BTreeMap<String, Digest>, next: &Identity) -> Vec<CheckR
         .map(String::as_str)
         .collect();
     let mut reasons: Vec<String> = Vec::new();
-    for (what, names) in [("dropped", dropped), ("changed", changed), ("added", added)] {
+    for (what, names) in [(DROPPED_VARIABLES, dropped), ("changed: ", changed), ("added: ", added)] {
         let first = reasons.len();
         for name in names {
             match reasons[first..].last_mut().filter(|last| last.len() + name.len() < MAX_LEN) {
                 Some(last) => last.extend([", ", name]),
-                None => reasons.push(format!("{what}: {name}")),
+                None => reasons.push(format!("{what}{name}")),
             }
         }
     }
