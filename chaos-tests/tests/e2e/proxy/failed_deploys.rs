@@ -123,7 +123,7 @@ async fn fail(
         Failure::Check => "relupd-no-such-package",
         _ => "the previous spec is back",
     };
-    assert!(output.code != Some(0) && output.stdout.contains(expected), "{failure:?}: {output:?}");
+    assert!(output.code != 0 && output.stdout.contains(expected), "{failure:?}: {output:?}");
     output
 }
 

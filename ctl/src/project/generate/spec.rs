@@ -176,7 +176,7 @@ mod tests {
         for line in
             [r#""$RELEASE_ROOT/bin/shop" eval 'Shop.Schema.update()'"#, r#"$0 eval "Shop.Schema.update()""#]
         {
-            let drafted = draft(&facts(Tool::Mix, "", &[("rel/env.sh.eex", line)]));
+            let drafted = super::draft(&facts(Tool::Mix, "", &[("rel/env.sh.eex", line)]));
             let tasks = parse(&drafted.spec).unwrap().programs.tasks;
             assert_eq!(tasks[0].run, ["bin/shop", "eval", "Shop.Schema.update()"]);
         }

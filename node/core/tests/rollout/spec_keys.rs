@@ -111,7 +111,7 @@ const KEYS: &[(&str, &str, &str, Effect)] = &[
 ];
 
 /// Keys that no driver reads. They select the app or its nodes, or are read from the spec that the rollout stores.
-const OF_THE_CLUSTER: [&str; 24] = [
+const OF_THE_CLUSTER: [&str; 25] = [
     "health.min_healthy",
     "name",
     "nodes.labels",
