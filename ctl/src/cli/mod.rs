@@ -585,8 +585,8 @@ mod tests {
         assert_eq!(limit("relupctl rollout start p1 --watch"), None);
         assert_eq!(limit("relupctl rollback shop --watch"), None);
         assert_eq!(limit("relupctl app restart shop --watch"), None);
-        assert!(limit("relupctl rollout start p1").is_some());
-        assert!(limit("relupctl app adopt shop").is_some());
+        assert!(limit("relupctl rollout pause").is_some());
+        assert!(limit("relupctl app start shop").is_some());
     }
 
     #[test]

@@ -10,6 +10,7 @@ use relupd_core::state::command::Command;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::rollout::{AbortMode, Phase};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 const OLD: &str = "keep = 5\nproxy.domains = ['old.example']";
 const NEW: &str = "keep = 1\nupgrade.bake = '7s'\nproxy.domains = ['new.example']";
@@ -54,8 +55,9 @@ fn both_domains_are_served_until_the_deploy_completes() {
 fn a_refusal_a_rollback_and_an_abort_each_restore_the_spec() {
     let private = format!("{OLD}{PRIVATE}");
     let refuse = |world: &mut World, rollout| {
-        world.misbehave.insert((node(1), "prepare"), Misbehaviour::Fails);
+        world.silence.insert(node(1), Duration::from_secs(600));
         world.run(rollout);
+        assert!(matches!(world.rollout(rollout).phase, Phase::Refused { .. }));
     };
     let hold = |world: &mut World, rollout| {
         world.run_until(rollout, |rollout| rollout.has_touched(node(1)));

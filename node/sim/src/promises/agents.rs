@@ -13,6 +13,7 @@ use relupd_core::spec::{Orphan, Permanent};
 use relupd_core::state::app::Order;
 use relupd_core::state::command::{Command, Entry, Report};
 use relupd_core::state::release::RevisionId;
+use relupd_core::state::rollout::purpose::Purpose;
 use relupd_core::state::rollout::{Cause, Failure, Phase, Rollout, Step};
 use relupd_core::state::{ClusterState, Outcome};
 use std::collections::BTreeMap;
@@ -289,7 +290,8 @@ pub(super) fn a_report_matches_the_host(sent: &AgentReport, settings: &KnownSett
     let found = match &sent.report {
         Report::Healthy { boot_nonce } => {
             let wrong = runs_another(&sent.truth, runs_to, &boot_nonce.0);
-            wrong.or_else(|| has_not_baked(sent, rollout)).map(|why| ("S6", why))
+            let unbaked = || has_not_baked(sent, rollout).filter(|_| !is_kept_at_any_cost(rollout));
+            wrong.or_else(unbaked).map(|why| ("S6", why))
         }
         Report::ReadyToCommit { boot_nonce } => {
             runs_another(&sent.truth, runs_to, &boot_nonce.0).map(|why| ("S6", why))
@@ -305,6 +307,11 @@ pub(super) fn a_report_matches_the_host(sent: &AgentReport, settings: &KnownSett
     found.map(|(promise, why)| {
         broken(promise, format!("node {} reports {:?}, but {why}", sent.node, sent.report))
     })
+}
+
+/// Whether an operator has allowed this rollback to take the site down, so that its nodes need not be healthy.
+pub(super) fn is_kept_at_any_cost(rollout: &Rollout) -> bool {
+    rollout.plan.purpose == Purpose::Rollback && rollout.plan.exemptions.allows_downtime
 }
 
 /// Describes what is running, unless it is the expected revision in this VM boot.

@@ -43,7 +43,10 @@ struct TrialEvidence {
 impl GateEvidence {
     pub fn switch(&mut self, next: &Activity) {
         self.trial = match next {
-            Activity::Trial(subject) if !self.kinds.contains(subject.to.version.as_str()) => {
+            // A release that has run before keeps its crashes.
+            Activity::Trial(subject)
+                if !subject.goes_back && !self.kinds.contains(subject.to.version.as_str()) =>
+            {
                 Some(TrialEvidence::default())
             }
             _ => None,

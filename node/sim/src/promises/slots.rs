@@ -1,6 +1,6 @@
 //! S14: during an overlap, only a healthy instance gets traffic, and exactly one instance remains afterwards.
 
-use super::agents::{AgentReport, BegunEffect};
+use super::agents::{AgentReport, BegunEffect, is_kept_at_any_cost};
 use super::ground_truth::GroundTruth;
 use super::settled::Survivor;
 use super::violation::{Violation, broken};
@@ -18,7 +18,10 @@ pub(super) fn only_a_healthy_instance_gets_traffic(effect: &BegunEffect) -> Opti
     let is_shared =
         instances.iter().any(|(node, other)| *node != effect.node && other.healthy == Some(false));
     let rolls_back = matches!(effect.action, Effect::HandOver { by_order: false });
-    let is_excused = rolls_back && is_shared && vm.rounds_failed_in_a_row > 0;
+    let order = instances.get(&effect.node).and_then(|own| own.assignment.as_ref());
+    let is_accepted =
+        order.and_then(|order| effect.applied.rollout(order.rollout).ok()).is_some_and(is_kept_at_any_cost);
+    let is_excused = ((rolls_back && is_shared) || is_accepted) && vm.rounds_failed_in_a_row > 0;
     (vm.rounds_passed == 0 && !is_excused).then(|| {
         broken("S14", format!("node {} switches to {} before any passing check", effect.node, vm.nonce))
     })

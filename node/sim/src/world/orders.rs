@@ -15,6 +15,7 @@ use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Admission, Command};
 use relupd_core::state::node::Drain;
 use relupd_core::state::rejection::Rejection;
+use relupd_core::state::rollout::purpose::Purpose;
 use relupd_core::state::rollout::task::TaskEnd;
 use relupd_core::state::rollout::{Proposal, Rollout};
 use std::net::SocketAddr;
@@ -79,6 +80,8 @@ pub(super) fn draft_for(
     if genesis::is_clustered(&state.app(app)?.spec) {
         draft.exemptions.migrates = draft.runs_tasks && random.chance(300);
         draft.exemptions.allows_downtime = random.chance(100);
+    } else if draft.purpose == Purpose::Rollback {
+        draft.exemptions.allows_downtime = random.chance(300);
     }
     let requested = random.pick(&draft.steps).map(|step| step.node).filter(|_| random.chance(200));
     let dead = dead.into_iter().map(|host| (genesis::node_id(host), Duration::ZERO)).collect();

@@ -329,7 +329,9 @@ pub(crate) async fn apply_spec(
     channel: &Channel,
     spec: &str,
 ) -> Result<Response<v1::ApplyAppResponse>, tonic::Status> {
-    let request = v1::ApplyAppRequest { spec: spec.to_owned(), ..Default::default() };
+    // The test itself has stored the first spec, under another name than the caller's.
+    let consent = Some(v1::Consent { accepted: vec!["overwrites-spec".to_owned()] });
+    let request = v1::ApplyAppRequest { spec: spec.to_owned(), consent };
     AppServiceClient::new(channel.clone()).apply_app(request).await
 }
 

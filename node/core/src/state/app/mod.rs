@@ -175,7 +175,7 @@ impl App {
     }
 
     /// The most recently applied spec, with these settings.
-    pub(in crate::state) fn applied_with(&self, settings: SettingsId) -> AppSpec {
+    pub(super) fn applied_with(&self, settings: SettingsId) -> AppSpec {
         match self.settings.get(&settings) {
             Some(earlier) => self.spec.with_settings_of(earlier),
             None => self.spec.clone(),

@@ -5,7 +5,7 @@ use crate::agent::ledger::TrialProgress;
 use crate::gates::{Activity, Judgement};
 use crate::ids::RolloutId;
 use crate::samples::{boot, node, version};
-use crate::spec::Gates;
+use crate::spec::{GateAction, Gates, Signal};
 use crate::state::app::Order;
 use crate::state::rollout::finding::{Finding, Observed};
 use crate::state::rollout::purpose::Purpose;
@@ -47,17 +47,33 @@ fn a_gate_fails_a_node_until_the_commit_is_decided() {
 }
 
 #[test]
-fn only_a_new_revision_is_judged() {
-    let changes: [fn(&mut Case); 4] = [
-        |case| Arc::make_mut(&mut case.rollout.plan).purpose = Purpose::Rollback,
+fn a_catch_up_and_another_rollout_are_not_judged() {
+    let changes: [fn(&mut Case); 2] = [
         |case| Arc::make_mut(&mut case.rollout.plan).purpose = Purpose::CatchUp,
-        |case| case.app.committed = vec![version("0.2.0"), version("0.1.0")].into(),
         |case| case.judgement.as_mut().unwrap().rollout = RolloutId(7),
     ];
     for change in changes {
         let mut case = failing(baked());
         change(&mut case);
         assert_eq!(case.name(), "Healthy");
+    }
+}
+
+#[test]
+fn a_return_to_an_earlier_release_is_judged_by_outages_which_allow_downtime_accepts() {
+    let changes: [fn(&mut Case); 2] = [
+        |case| Arc::make_mut(&mut case.rollout.plan).purpose = Purpose::Rollback,
+        |case| case.app.committed = vec![version("0.2.0"), version("0.1.0")].into(),
+    ];
+    for change in changes {
+        for (allows_downtime, action) in [(false, GateAction::Fail), (true, GateAction::Warn)] {
+            let mut case = baked();
+            change(&mut case);
+            Arc::make_mut(&mut case.rollout.plan).exemptions.allows_downtime = allows_downtime;
+            let Activity::Trial(subject) = activity(&case.input()) else { panic!("it is not judged") };
+            assert!(subject.goes_back);
+            assert_eq!(subject.gates.action_in_outage(Signal::ServerErrors, true), action);
+        }
     }
 }
 
