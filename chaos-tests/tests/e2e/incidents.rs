@@ -120,7 +120,7 @@ async fn a_quarantined_build_is_retried_with_the_flag_in_the_hint() {
     says(&checkout, 3, "deploy --yes", &["is rolled back"]).await;
 
     fs::write(database, "").unwrap();
-    says(&checkout, 1, "deploy --dry-run", &["is quarantined", "`--retry`"]).await;
+    says(&checkout, 0, "deploy --dry-run", &["is quarantined", "risk (--retry)"]).await;
     says(&checkout, 1, "deploy --yes", &["is quarantined", "`--retry`"]).await;
     says(&checkout, 0, "deploy --dry-run --retry", &["on 1 node"]).await;
     says(&checkout, 1, "deploy --yes", &["is quarantined"]).await;

@@ -11,15 +11,15 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-const PUBLIC: &str = "domains = ['old.test']\ntrusted = ['127.0.0.1']";
-const PRIVATE: &str = "domains = ['old.test']\ntrusted = ['127.0.0.1']\nallow = ['203.0.113.0/24']";
+const PUBLIC: &str = "domains = ['shop.example.com']\ntrusted = ['127.0.0.1']";
+const PRIVATE: &str = "domains = ['shop.example.com']\ntrusted = ['127.0.0.1']\nallow = ['203.0.113.0/24']";
 const MOVED: &str = "domains = ['new.test']\ntrusted = ['127.0.0.1']\nrequest_log = true";
 const MOVED_TO_OTHERS: &str = "domains = ['new.test']\ntrusted = ['127.0.0.1']\nallow = ['198.51.100.0/24']";
 
 /// A visitor from each of the two networks, at each of the two domains.
 const VISITS: [(&str, &str); 4] = [
-    ("old.test", "203.0.113.7"),
-    ("old.test", "198.51.100.7"),
+    ("shop.example.com", "203.0.113.7"),
+    ("shop.example.com", "198.51.100.7"),
     ("new.test", "203.0.113.7"),
     ("new.test", "198.51.100.7"),
 ];

@@ -1,7 +1,7 @@
 //! Builds the risks that both programs describe: relupctl knows more about some, and a 0.6.0 daemon reports none.
 
 use super::authors::LostEntry;
-use super::kind::{Risk, RiskKind, SKIP_NODE, TO};
+use super::kind::{FORCE, Risk, RiskKind, SKIP_NODE, TO};
 use crate::{Message, message};
 use std::fmt::Display;
 
@@ -95,7 +95,9 @@ impl Risk {
     #[must_use]
     pub fn already_rolled_back(failure: &str, current: &str, target: &str) -> Self {
         let what = format!("{failure}, so a rollback now also removes {current}, which ran before it");
-        Self { flags: format!("{TO} {target}"), ..Self::new(RiskKind::AlreadyRolledBack, what) }
+        // The version that runs does not name an earlier revision.
+        let flags = if target == current { FORCE.to_owned() } else { format!("{TO} {target}") };
+        Self { flags, ..Self::new(RiskKind::AlreadyRolledBack, what) }
     }
 
     /// `None` without names.

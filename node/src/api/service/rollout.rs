@@ -63,6 +63,8 @@ impl v1::rollout_service_server::RolloutService for RolloutApi {
             None => {
                 let state = self.0.fresh_state().await?;
                 if let Some(app) = state.restricting_app(plan) {
+                    // Nobody should accept a risk only to be refused afterwards.
+                    state.refuse_frozen(plan).map_err(|rejection| self.0.status(rejection))?;
                     super::queries::expect_open_window(&self.0, &state, app).await?;
                 }
                 Command::StartRollout { plan }

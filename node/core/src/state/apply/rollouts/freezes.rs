@@ -21,7 +21,7 @@ impl ClusterState {
             .and_then(|plan| self.apps.get(&plan.app))
     }
 
-    pub(in crate::state) fn refuse_frozen(&self, plan: PlanId) -> Result<(), Rejection> {
+    pub fn refuse_frozen(&self, plan: PlanId) -> Result<(), Rejection> {
         match self.restricting_app(plan).and_then(|app| Some((app.name(), app.freeze.as_ref()?))) {
             Some((app, freeze)) => Err(Rejection::Frozen { app: app.clone(), reason: freeze.reason.clone() }),
             None => Ok(()),
