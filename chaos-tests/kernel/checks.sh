@@ -80,7 +80,7 @@ check_neighbors() {
     prints '{ok,' as_blog 'gen_tcp:listen(4999, []).' || fail "the app cannot bind a free port"
     prints eperm as_blog "gen_tcp:listen($free_port, [])." || fail "an app can bind the port of another"
     prints enoent as_blog "file:read_file(\"/proc/$(vms)/cmdline\")." || fail "an app sees the processes of another"
-    guest 'relupctl app stop blog --yes'
+    guest 'relupctl app stop blog --allow-downtime'
 }
 
 check_reboot() {
@@ -90,7 +90,7 @@ check_reboot() {
     # It starts when the health URL fails, and ends after the proxy has stopped accepting connections.
     { while visit /.relupd/health/shop >/dev/null; do sleep 1; done && visit /sleep/25; } &
     request=$!
-    relupctl node reboot --all
+    relupctl node reboot --all --allow-downtime
     wait "$request" || fail "the reboot cut off a request"
     visit /hello || fail "the host does not serve"
     has_whole_limit || fail "the limit did not survive the reboot"

@@ -38,8 +38,7 @@ async fn no_command_opens_a_private_site_without_its_own_flag() {
         &checkout.expect(0, &format!("{deploy} --dry-run")).await.unwrap(),
         &["risk (--allow-public)"],
     );
-    for command in
-        [format!("{deploy} --yes"), "rollout start shop".into(), "app apply relupd.app.toml".into()]
+    for command in [format!("{deploy} --yes"), "rollout start p1".into(), "app apply relupd.app.toml".into()]
     {
         let refusal = checkout.expect(1, &format!("{command} --force --output json")).await.unwrap();
         assert_says(&refusal, &[r#""code":"risk""#, r#""name":"public-site""#, "`--allow-public`"]);

@@ -79,7 +79,8 @@ async fn a_restart_applies_a_replaced_secret_and_a_rollback_keeps_it() {
     assert_says(&rolled_back, &["keep their running values: A", "do not go back: service.memory_max"]);
     runs_with("third").await;
     says(&checkout, 0, "app rpc System.get_env(~s(C))", &["nil"]).await;
-    says(&checkout, 1, "rollback --to 1.0.0", &["already runs 1.0.0"]).await;
+    let running = checkout.shell("git rev-parse --short=7 HEAD~1").await.unwrap();
+    says(&checkout, 1, &format!("rollback --to {running}"), &["already runs 1.0.0"]).await;
 
     let (_, hint) = rolled_back.split_once("after this rollback, run `relupctl ").unwrap();
     let restore = hint.split('`').next().unwrap();

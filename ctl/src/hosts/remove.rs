@@ -1,11 +1,13 @@
 //! `relupctl node remove`.
 
-use super::drain::wait_until_drained;
+use super::drain::{self, wait_until_drained};
 use crate::connection::{Session, answer, present};
 use crate::error::Context as _;
 use crate::error::exit::ServerError;
 use crate::prompt::confirm::{confirm_quorum_loss, confirmed};
+use crate::prompt::risk::Consent;
 use crate::scope::time_limit;
+use relupd_core::risk::{ALLOW_DOWNTIME, RiskKind};
 use relupd_core::{ensure, message};
 use relupd_proto::api::v1;
 
@@ -22,10 +24,13 @@ pub(crate) struct RemoveArgs {
     /// Remove the node without draining it, and even if the cluster would lose its quorum
     #[arg(long)]
     force: bool,
+    /// Drain the node even if an app has no other host or healthy instance, or fewer than `min_healthy`
+    #[arg(long)]
+    allow_downtime: bool,
 }
 
 pub(crate) async fn remove(
-    RemoveArgs { node, yes, force }: RemoveArgs,
+    RemoveArgs { node, yes, force, allow_downtime }: RemoveArgs,
     session: &Session,
 ) -> anyhow::Result<()> {
     let question = format!("Permanently remove node {node}? This cannot be undone. [y/N] ");
@@ -48,7 +53,8 @@ pub(crate) async fn remove(
     let removed = match time_limit::within(session.timeout.unwrap_or(time_limit::DEFAULT), first_try).await? {
         (Some(removed), _) => removed,
         (None, agreed) => {
-            drain(&node, session).await.with_context(|| {
+            let consent = Consent::new(session.format, yes).with_flag(ALLOW_DOWNTIME, allow_downtime);
+            stop_apps(&node, session, consent).await.with_context(|| {
                 message!("{node} was not removed"; hint: "to remove it and leave its apps running, pass --force")
             })?;
             time_limit::call(session, session.cluster().remove_node(request(agreed))).await?
@@ -59,15 +65,16 @@ pub(crate) async fn remove(
     })
 }
 
-/// Stops the node's apps. The daemon refuses if that takes a site down.
-async fn drain(node: &str, session: &Session) -> anyhow::Result<()> {
+/// Drains the node, which is a risk if it takes a site down.
+async fn stop_apps(node: &str, session: &Session, mut consent: Consent) -> anyhow::Result<()> {
     session.format.note(format!("draining {node} first, because its apps would keep running"));
     let request = v1::GetNodeRequest { node: node.to_owned() };
     let mut found = present(time_limit::call(session, session.nodes().get_node(request)).await?.node)?;
     if found.drain.as_ref().is_none_or(|drain| drain.keeps_apps) {
         // The removal's own check of the quorum has passed. That of a drain is for a node that comes back.
-        let request = v1::DrainNodeRequest { node: node.to_owned(), force: true, ..Default::default() };
-        found = present(time_limit::call(session, session.nodes().drain_node(request)).await?.node)?;
+        consent.accept([RiskKind::CostsQuorum.name()]);
+        let request = v1::DrainNodeRequest { node: node.to_owned(), ..Default::default() };
+        found = drain::start(session, request, &mut consent).await?;
     }
     let drained = wait_until_drained(found, session).await?;
     for hook in drained.drain.iter().flat_map(|drain| &drain.failed_hooks) {

@@ -50,7 +50,7 @@ async fn a_limited_key_deploys_hot_and_only_a_key_for_both_apps_promotes() {
     let commit = checkout.commit("Greet briefly").await.unwrap();
     says(0, "deploy --yes --env staging", &["Hot upgrade", "completed"]).await;
     says(0, "rollback --yes --watch --env staging", &["completed"]).await;
-    says(0, "deploy --yes --env staging", &["already uploaded", "Hot upgrade"]).await;
+    says(0, "deploy --yes --retry --env staging", &["already uploaded", "Hot upgrade"]).await;
     says(0, "logs --env staging", &[]).await;
     for command in ["deploy --yes --env production", "deploy --yes --env production --from staging"] {
         says(1, command, &["is limited to staging"]).await;

@@ -10,7 +10,7 @@ use crate::cluster::unix_ms;
 use jiff::{SignedDuration, Timestamp};
 use relupd_core::driver::Running;
 use relupd_core::format::Format;
-use relupd_core::ids::TokenId;
+use relupd_core::ids::{AppName, TokenId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
@@ -126,6 +126,12 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let state = self.0.fresh_state().await?;
         let request = request.into_inner();
         let node = resolve::node(&state, &request.node)?;
+        // A cluster that waits for the raise of its format cannot drain, and the last node cannot be removed.
+        let can_drain = !request.keep_apps && state.is_live() && state.present_nodes().count() > 1;
+        let needs_drain = match running_app(&state, node).filter(|_| can_drain) {
+            Some(app) => Box::pin(super::queries::responds(&self.0, node.id, app)).await?,
+            None => false,
+        };
         let checked = |state: &ClusterState| {
             let voters = self.0.member()?.cluster.raft_status().membership.voters.clone();
             if voters.iter().eq([&node.raft_id])
@@ -138,13 +144,7 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
             {
                 return Err(costs_quorum(reason));
             }
-            // A cluster that waits for the raise of its format cannot drain, and the last node cannot be removed.
-            let can_drain = state.is_live() && state.present_nodes().count() > 1;
-            if !request.keep_apps
-                && can_drain
-                && !self.0.observed().is_silent(node.id)
-                && has_running_app(state, node)
-            {
+            if needs_drain {
                 return Err(runs_apps(message!(
                     "{} still runs apps, which would keep their secrets and get no more deploys", node.name;
                     hint: "run `relupctl node drain {}` first", node.name
@@ -268,10 +268,10 @@ fn token_ttl(requested: Option<prost_types::Duration>) -> Result<Duration, Statu
     Ok(ttl)
 }
 
-/// An instance that has not reported yet may be running.
-fn has_running_app(state: &ClusterState, node: &NodeRecord) -> bool {
-    let mut instances = state.apps.values().filter_map(|app| app.instances.get(&node.id));
-    instances.any(|instance| {
-        !instance.is_empty() && instance.observed.as_ref().is_none_or(|seen| seen.running != Running::Down)
+/// An app that runs on the node. An instance that has not reported yet may be running.
+fn running_app<'s>(state: &'s ClusterState, node: &NodeRecord) -> Option<&'s AppName> {
+    state.apps.iter().find_map(|(name, app)| {
+        let instance = app.instances.get(&node.id).filter(|instance| !instance.is_empty())?;
+        instance.observed.as_ref().is_none_or(|seen| seen.running != Running::Down).then_some(name)
     })
 }

@@ -3,7 +3,7 @@
 use crate::api::context::{ApiContext, Rpc};
 use crate::api::error::{invalid, refused, unavailable};
 use crate::api::{resolve, view};
-use crate::query::AppQuery;
+use crate::query::{AppQuery, QueryError};
 use crate::sites::survey::Surveyor;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::ClusterState;
@@ -17,6 +17,7 @@ use std::time::Duration;
 use tonic::{Request, Response, Status};
 
 const VARIABLES_TIMEOUT: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The node with this name or id, or all of the app's nodes if `node` is empty.
 pub(super) fn nodes_of(state: &ClusterState, app: &App, node: &str) -> Result<Vec<NodeId>, Status> {
@@ -92,6 +93,19 @@ pub(super) async fn await_variables(context: &ApiContext, app: &AppName) {
     let nodes = nodes.filter(|node| !observed.is_silent(*node)).collect();
     let asking = ask_nodes(context, Some(app), nodes, AppQuery::Variables(Nothing {}));
     let _late = tokio::time::timeout(VARIABLES_TIMEOUT, asking).await;
+}
+
+/// Whether the node's daemon answers a question about this app now. Gossip takes a while to notice that a host has died.
+pub(super) async fn responds(context: &ApiContext, node: NodeId, app: &AppName) -> Result<bool, Status> {
+    if context.observed().is_silent(node) {
+        return Ok(false);
+    }
+    let member = context.member()?;
+    let asking = member.queries.ask(node, app, AppQuery::Variables(Nothing {}));
+    Ok(matches!(
+        tokio::time::timeout(RESPONSE_TIMEOUT, asking).await,
+        Ok(Ok(_) | Err(QueryError::Refused(_)))
+    ))
 }
 
 pub(super) async fn check_certificates(

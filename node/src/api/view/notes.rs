@@ -142,7 +142,7 @@ fn shared_roots(state: &ClusterState) -> Vec<Message> {
     let note = |([one, other], nodes): ([&AppName; 2], BTreeSet<String>)| {
         message!(
             "apps {one} and {other} share a release root on {}", Vec::from_iter(nodes).join(", ");
-            hint: "stop the misplaced one with `relupctl app stop {one}` or `relupctl app stop {other}`"
+            hint: "stop the misplaced one with `relupctl app stop {one} --allow-downtime`, or the same for {other}"
         )
     };
     nodes.into_iter().map(note).collect()

@@ -50,3 +50,5 @@ relupd_archive: ""
 relupd_version: ""
 # How long to wait for a rollout. It continues after the timeout.
 relupd_wait: 1h
+# Flags that accept risks, e.g. ["--retry"].
+relupd_accept: []

@@ -14,19 +14,13 @@
   changed_when: (relupd_pushed.stdout | from_json).manifest not in relupd_releases.stdout
   when: relupd_archive | length > 0
 
-- name: List apps
+# The spec commits with the rollout. The exit codes are those of the last task below.
+- name: Deploy the version with its spec
   ansible.builtin.command:
-    argv: "{{ relupd_ctl + ['app', 'list'] }}"
-  register: relupd_apps
-  changed_when: false
-
-- name: Apply the spec
-  ansible.builtin.command:
-    argv: "{{ relupd_ctl + ['app', 'apply', relupd_spec] }}"
-  register: relupd_applied
-  changed_when: >-
-    (relupd_apps.stdout | from_json | selectattr('name', 'equalto', relupd_app) | map(attribute='spec') | list)
-    != [(relupd_applied.stdout | from_json).spec]
+    argv:
+      "{{ relupd_ctl + ['--spec', relupd_spec, 'deploy', relupd_version, '--yes', '--timeout', relupd_wait] + relupd_accept }}"
+  register: relupd_deployed
+  changed_when: relupd_deployed.stdout_lines | length > 1 or '"changed_keys":[]' not in relupd_deployed.stdout
   when: relupd_spec | length > 0
 
 - name: Get the app's instances
@@ -42,8 +36,8 @@
   changed_when: false
   failed_when: false
 
-- name: Roll out the version and settings
-  when: relupd_is_elsewhere | bool or relupd_has_new_settings | bool
+- name: Roll out the version with the spec that the cluster has
+  when: relupd_spec | length == 0 and (relupd_is_elsewhere | bool or relupd_has_new_settings | bool)
   vars:
     relupd_is_elsewhere: >-
       {{ (relupd_shown.stdout | from_json).current != relupd_version
@@ -62,7 +56,7 @@
 
     - name: Start the rollout
       ansible.builtin.command:
-        argv: "{{ relupd_ctl + ['rollout', 'start', (relupd_plan.stdout | from_json).id] }}"
+        argv: "{{ relupd_ctl + ['rollout', 'start', (relupd_plan.stdout | from_json).id] + relupd_accept }}"
       register: relupd_started
       changed_when: true
 

@@ -40,6 +40,7 @@ pub(super) async fn play(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>>
     site.deploy_version(0, BASE).await?;
 
     site.checkout.write(SPEC, &public)?;
+    site.run(0, "app make-public").await?;
     site.deploy_version(0, BASE).await?;
     Ok(Vec::new())
 }

@@ -118,6 +118,7 @@ async fn certify_a_private_site(hosts: &ContainerHosts, trust: &Trust) -> anyhow
         let reply = Client::new((address, port).into(), trust).send(Protocol::NewConnection, request).await?;
         ensure!(reply.status == status, "a stranger at {name}:{port} gets {reply:?}");
     }
+    hosts.ctl(0)?.run(&["app", "make-public", APP]).await?;
     hosts.apply(&site::spec()).await
 }
 
