@@ -3,7 +3,7 @@
 
 use super::proxy::units_of;
 use relupd_core::spec::AppSpec;
-use relupd_core::{Message, message};
+use relupd_core::{Message, ensure, message};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
@@ -105,6 +105,17 @@ pub(crate) fn choose(
     ))
 }
 
+/// Fails if the site is private in the project's spec or in the cluster's, because its open port would admit everybody.
+pub(crate) fn check_opening(spec: &AppSpec, deployed: &[AppSpec]) -> Result<(), Message> {
+    let name = &spec.name;
+    ensure!(
+        !is_private(spec) && !deployed.iter().any(|app| app.name == *name && is_private(app)),
+        "cannot open the ports of {name}: its site is private, and clients could bypass the proxy";
+        hint: "first remove `proxy.allow` and `proxy.password` from the spec, and run `relupctl app make-public {name}`"
+    );
+    Ok(())
+}
+
 /// The ports to close for the private site of another project. Any operator can apply a spec, so it must not make root
 /// close the port of a system service or of another program.
 pub(crate) fn of_other_site(
@@ -188,6 +199,17 @@ mod tests {
         let shared = PortFacts::parse("", "", "*:4000\tpostgres\tpostgresql.service");
         assert_eq!(of_other_site(&spec, None, &shared), None);
         assert_eq!(of_other_site(&private(22), None, &bare), None);
+    }
+
+    #[test]
+    fn the_ports_of_a_private_site_cannot_be_opened() {
+        let spec = |name: &str, line: &str| {
+            relupd_core::spec::parse(&format!("name = '{name}'\nproxy.ports = [4000]\n{line}")).unwrap()
+        };
+        let allow = "proxy.allow = ['10.0.0.0/8']";
+        assert!(check_opening(&spec("shop", allow), &[]).is_err());
+        assert!(check_opening(&spec("shop", ""), &[spec("shop", allow)]).is_err());
+        assert!(check_opening(&spec("shop", ""), &[spec("shop", ""), spec("blog", allow)]).is_ok());
     }
 
     #[test]

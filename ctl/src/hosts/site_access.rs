@@ -41,11 +41,28 @@ pub(crate) async fn refuse_open_ports(session: &Session, spec: &AppSpec) -> anyh
 }
 
 /// Waits until every proxy enforces the spec that was just applied, if that is private.
-pub(crate) async fn confirm_spec(session: &Session, spec: &AppSpec) -> anyhow::Result<()> {
-    if private_site(spec).is_none() {
+pub(crate) async fn confirm_spec(
+    session: &Session,
+    spec: &AppSpec,
+    before: Option<&Proxy>,
+    is_repeat: bool,
+) -> anyhow::Result<()> {
+    if !private_site(spec).is_some_and(|after| needs_confirmation(before, after, is_repeat)) {
         return Ok(());
     }
     confirm(session, spec.name.as_str()).await
+}
+
+/// A command that changes something else succeeds while a host is down. One that changes nothing may repeat a command
+/// whose rules were not confirmed.
+fn needs_confirmation(before: Option<&Proxy>, after: &Proxy, is_repeat: bool) -> bool {
+    let has_same_rules = |before: &Proxy| {
+        before.allow == after.allow
+            && before.trusted == after.trusted
+            && before.password_secret == after.password_secret
+            && before.https.is_some() == after.https.is_some()
+    };
+    is_repeat || !before.is_some_and(has_same_rules)
 }
 
 /// Waits until every proxy requires the new password, if one of these secrets is the site's.
@@ -57,45 +74,12 @@ pub(crate) async fn confirm_secrets(
     if secrets.iter().any(is_site_password) { confirm(session, app).await } else { Ok(()) }
 }
 
-/// A private site as it was before a deploy.
-pub(crate) struct SiteBefore {
-    version: String,
-    proxy: Proxy,
-}
-
-impl SiteBefore {
-    /// `None` unless both the spec and the cluster's are private. A deploy then has its access confirmed in any case.
-    pub(crate) async fn read(session: &Session, spec: &AppSpec) -> Option<Self> {
-        private_site(spec)?;
-        let request = v1::GetAppRequest { name: spec.name.to_string() };
-        let app = time_limit::call(session, session.apps().get_app(request)).await.ok()?.app?;
-        let stored = stored_spec::parse(&app.name, &app.spec).ok()?;
-        Some(Self { proxy: private_site(&stored)?.clone(), version: app.current })
-    }
-
-    /// Whether the deploy that led to `after` has only brought another release.
-    fn has_only_new_release(&self, after: &Self) -> bool {
-        let (old, new) = (&self.proxy, &after.proxy);
-        self.version != after.version
-            && old.allow == new.allow
-            && old.trusted == new.trusted
-            && old.password_secret == new.password_secret
-            && old.https.is_some() == new.https.is_some()
-    }
-}
-
-/// Like [`confirm_spec`]. A new release with the same rules needs no confirmation, so it succeeds while a host is down.
-pub(crate) async fn confirm_deploy(
-    session: &Session,
-    spec: &AppSpec,
-    before: Option<&SiteBefore>,
-) -> anyhow::Result<()> {
-    if let Some(before) = before
-        && SiteBefore::read(session, spec).await.is_some_and(|after| before.has_only_new_release(&after))
-    {
-        return Ok(());
-    }
-    confirm_spec(session, spec).await
+/// The rules that the cluster has for the site of this spec. `None` unless both are private.
+pub(crate) async fn stored_rules(session: &Session, spec: &AppSpec) -> Option<Proxy> {
+    private_site(spec)?;
+    let request = v1::GetAppRequest { name: spec.name.to_string() };
+    let app = time_limit::call(session, session.apps().get_app(request)).await.ok()?.app?;
+    private_site(&stored_spec::parse(&app.name, &app.spec).ok()?).cloned()
 }
 
 /// Waits until each host of the app confirms that its proxy has loaded the site's current rules.
@@ -138,8 +122,8 @@ fn not_enforced(hosts: &[v1::Unanswered]) -> Message {
     Message::join(reasons, "; ")
         .context(format!("the change is stored, but {names} may still admit visitors by the earlier rules"))
         .with_hint(
-            "a host applies it as soon as relupd and its proxy work there, so fix that or shut the host down; run the \
-             same command again to check",
+            "a host applies it as soon as relupd and its proxy work there, so fix that, or shut the host down and \
+             remove it with `relupctl node remove`; run the same command again to check",
         )
 }
 
@@ -159,14 +143,12 @@ mod tests {
     }
 
     #[test]
-    fn a_deploy_that_changes_the_rules_or_is_repeated_needs_confirmation() {
-        let site = |version: &str, network: &str| SiteBefore {
-            version: version.to_owned(),
-            proxy: Proxy { allow: [network.to_owned()].into(), ..Proxy::default() },
-        };
-        let before = site("1.0.0", "10.0.0.0/8");
-        assert!(before.has_only_new_release(&site("1.0.1", "10.0.0.0/8")));
-        assert!(!before.has_only_new_release(&site("1.0.1", "10.0.0.0/24")));
-        assert!(!before.has_only_new_release(&site("1.0.0", "10.0.0.0/8")));
+    fn a_command_that_changes_the_rules_or_is_repeated_needs_confirmation() {
+        let site = |network: &str| Proxy { allow: [network.to_owned()].into(), ..Proxy::default() };
+        let (wide, narrow) = (site("10.0.0.0/8"), site("10.0.0.0/24"));
+        assert!(!needs_confirmation(Some(&wide), &wide, false));
+        assert!(needs_confirmation(Some(&wide), &wide, true));
+        assert!(needs_confirmation(Some(&wide), &narrow, false));
+        assert!(needs_confirmation(None, &wide, false));
     }
 }

@@ -45,7 +45,7 @@ async fn no_failed_deploy_changes_the_site_and_added_protection_stays() {
     let private = [200, 403, 404, 404];
 
     let output = fail(&shop, Health, PRIVATE, None).await;
-    assert_says(&output.stdout, &["stays private", "relupctl app make-public shop"]);
+    assert_says(&output.stdout, &["stays private", "app make-public shop`"]);
     assert_eq!(visit(&shop).await, private);
     shop.test.ctl().run(&["app", "make-public", APP]).await.unwrap();
 

@@ -420,14 +420,16 @@ async fn apply(session: &Session, scope: &Scope, file: &Path, mut consent: Conse
     }
     // The daemon reports the errors of a spec that cannot be parsed.
     let parsed = relupd_core::spec::parse(&spec).ok();
+    let mut rules_before = None;
     if let Some(parsed) = &parsed {
         site_access::refuse_open_ports(session, parsed).await?;
+        rules_before = site_access::stored_rules(session, parsed).await;
     }
     let applied = apply_spec(session, &spec, &mut consent).await;
     let v1::ApplyAppResponse { app, unheeded, changes, dropped_domains } =
         applied.with_context(|| file.display().to_string())?;
     if let Some(parsed) = &parsed {
-        site_access::confirm_spec(session, parsed).await?;
+        site_access::confirm_spec(session, parsed, rules_before.as_ref(), changes.is_empty()).await?;
     }
     let applied = AppliedSpec { app: present(app)?, changes, dropped_domains };
     session.format.print(&applied, |AppliedSpec { app, changes, dropped_domains }| {

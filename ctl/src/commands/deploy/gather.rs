@@ -6,7 +6,7 @@ use super::decision::{self, Facts, NOTHING};
 use super::risks::PlannedDeploy;
 use super::{address, only_newer, secrets};
 use crate::build::{self, reuse};
-use crate::connection::{Session, answer};
+use crate::connection::{Session, answer, stored_spec};
 use crate::error::Context as _;
 use crate::project::Selected;
 use crate::project::git::Git;
@@ -17,6 +17,7 @@ use crate::scope::Scope;
 use crate::transfer::push::Offer;
 use crate::transfer::{cookie, upload};
 use crate::view;
+use relupd_core::format::Format;
 use relupd_core::risk::RiskKind;
 use relupd_core::spec::ExplicitRefusals;
 use relupd_core::state::rejection::Rejection;
@@ -217,6 +218,11 @@ async fn refuse_early(
         if !app.restriction.is_empty() {
             session.format.note(Message::from_line(&app.restriction).context("warning"));
         }
+    }
+    let stored = app.map(|app| stored_spec::parse(&app.name, &app.spec)).transpose();
+    // The daemon has the last word on a stored spec that is too new for this relupctl, and on its own format.
+    if let Ok(stored) = stored {
+        spec.check_added_values(stored.as_ref(), Format::OF_0_7)?;
     }
     let mut as_written = spec.clone();
     as_written.upgrade.explicit = ExplicitRefusals::in_text(text);

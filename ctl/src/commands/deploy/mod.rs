@@ -19,7 +19,7 @@ pub(crate) use args::DeployArgs;
 use crate::connection::Session;
 use crate::error::exit::Exit;
 use crate::error::suggestions;
-use crate::hosts::site_access::{self, SiteBefore};
+use crate::hosts::site_access;
 use crate::project::Selected;
 use crate::prompt::confirm::agrees;
 use crate::prompt::risk::{Consent, Risks, refusal};
@@ -62,7 +62,7 @@ pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
     if !args.dry_run && !matches!(next, Next::Start { .. }) {
         site_access::refuse_open_ports(&session, &selected.spec).await?;
     }
-    let site_before = SiteBefore::read(&session, &selected.spec).await;
+    let rules_before = site_access::stored_rules(&session, &selected.spec).await;
     let exit = match next {
         Next::Start { plan, changes_spec } => {
             let started = start::request(&session, plan, args.exception.clone(), &mut consent).await?;
@@ -84,7 +84,7 @@ pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
         format.note(warning);
     }
     if exit == Exit::Done && !args.dry_run {
-        site_access::confirm_deploy(&session, &selected.spec, site_before.as_ref()).await?;
+        site_access::confirm_spec(&session, &selected.spec, rules_before.as_ref(), is_idle).await?;
     }
     let mut proxied = None;
     if selected.spec.proxy.is_some() && exit == Exit::Done && !args.dry_run {

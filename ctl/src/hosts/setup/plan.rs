@@ -8,7 +8,7 @@ use super::step::Step;
 use super::{app, builder, members};
 use crate::hosts::facts::{AppFacts, Configured, Facts, Status};
 use crate::hosts::failure::Failure;
-use crate::hosts::ports::{self, ClosedPorts, OwnApp};
+use crate::hosts::ports::{self, ClosedPorts, OwnApp, PortsFlag};
 use crate::hosts::tunnel_keys::TunnelKeys;
 use crate::hosts::{proxy, tunnel};
 use crate::project::Build;
@@ -103,6 +103,11 @@ pub(crate) fn make(
     hosts.sort_by_key(|(_, facts)| (facts.cluster().is_none(), !facts.is_working_voter()));
     let architecture = architecture(&hosts)?;
     let apps = hosts.iter().find_map(|(_, facts)| facts.cluster().and(facts.apps.clone())).transpose()?;
+    if let Some(spec) = request.spec
+        && request.ports == Some(PortsFlag::Open)
+    {
+        ports::check_opening(spec, apps.as_deref().unwrap_or_default())?;
+    }
     let own = request.spec.map(|spec| {
         let is_unknown = apps.as_ref().is_some_and(|apps| apps.iter().all(|app| app.name != spec.name));
         OwnApp { spec, is_new: cluster.is_none() || is_unknown, flag: request.ports }

@@ -30,7 +30,7 @@ impl Risk {
         }));
         (!names.is_empty()).then(|| {
             let what = message!(
-                "this undoes changes that somebody else made to the spec: {}", listed(names);
+                "this undoes changes to the spec that your copy lacks: {}", listed(names);
                 hint: "to keep them, copy them into your spec from `relupctl app show APP`"
             );
             Self::new(RiskKind::OverwritesSpec, what)

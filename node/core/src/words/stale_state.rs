@@ -45,6 +45,8 @@ fn steps_to_restart(rollout: &Rollout, state: &ClusterState) -> Option<Vec<Strin
         // Without a commit, the release probably came from an archive.
         RolloutKind::Deploy => "run `relupctl deploy --restart` with the same archive or project".to_owned(),
         RolloutKind::Planned => format!("{set_method}, then run `relupctl plan {app} {}`", to.version),
+        // A boot does not undo a migration, so another try would only be another outage.
+        RolloutKind::Rollback if rollout.plan.exemptions.migrates => return None,
         RolloutKind::Rollback => format!("{set_method}, then run `relupctl rollback {app}`"),
         // No operator chose the release of a catch-up, and `status` says how to repair its node.
         RolloutKind::CatchUp | RolloutKind::Restart | RolloutKind::RestartOne => return None,
@@ -108,6 +110,11 @@ mod tests {
         let back = steps(|_, failed| Arc::make_mut(&mut failed.plan).purpose = Purpose::Rollback).unwrap();
         assert!(back.starts_with(LIFT) && back.ends_with("`relupctl rollback shop`"), "{back}");
         assert_eq!(steps(|_, failed| Arc::make_mut(&mut failed.plan).purpose = Purpose::CatchUp), None);
+        let across_migration = steps(|_, failed| {
+            let plan = Arc::make_mut(&mut failed.plan);
+            (plan.purpose, plan.exemptions.migrates) = (Purpose::Rollback, true);
+        });
+        assert_eq!(across_migration, None);
     }
 
     #[test]

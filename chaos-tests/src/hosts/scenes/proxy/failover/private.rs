@@ -20,6 +20,7 @@ const LOGIN: &str = "Basic YWRhOm9wZW4tc2VzYW1l";
 
 pub(super) async fn play(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
     let public = std::fs::read_to_string(site.checkout.directory.join(SPEC))?;
+    site.run(0, "setup --yes --no-builder --open-ports").await?;
     site.checkout.edit(SPEC, "[proxy]", KEYS)?;
     site.checkout.write("door.env", &format!("DOOR={PASSWORD}\n"))?;
     site.run(0, "secrets import door.env").await?;
@@ -33,7 +34,7 @@ pub(super) async fn play(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>>
     expect_journals(site).await?;
 
     site.checkout.edit(SPEC, "[environment]", "[environment]\nIP = '0.0.0.0'")?;
-    site.run(0, "setup --yes --no-builder --open-ports").await?;
+    site.run(1, "setup --yes --no-builder --open-ports").await?;
     let refused = site.deploy_version(1, BASE).await?;
     ensure!(refused.contains("own port is open"), "refused for another reason: {refused}");
     site.run(0, "setup --yes --no-builder").await?;
