@@ -19,10 +19,14 @@ async fn only_a_real_start_runs_a_nested_call() {
          \"$RELEASE_ROOT/bin/hello\" {} >/dev/null 2>&1\n\
          \"$RELEASE_ROOT/bin/migrate\"\n\
          RELEASE_VSN=1.0.0 {real_script:?} {}\n\
+         export WORKERS=\"$(\"$RELEASE_ROOT/bin/hello\" eval 'IO.write(2)')\"\n\
          fi\n",
         migrate("a"),
         migrate("c"),
     );
+    // Only the output of a real call can be parsed.
+    let parse = "import Config\nString.to_integer(System.get_env(\"WORKERS\", \"1\"))";
+    checkout.edit("config/runtime.exs", "import Config", parse).unwrap();
     checkout.shell("mkdir -p rel/overlays/bin").await.unwrap();
     checkout.write("rel/env.sh.eex", &script).unwrap();
     let overlay = format!("#!/bin/sh\ncd -P -- \"$(dirname -- \"$0\")\"\nexec ./hello {}\n", migrate("b"));

@@ -53,6 +53,14 @@ pub(crate) async fn confirm_spec(
     confirm(session, spec.name.as_str()).await
 }
 
+/// Like [`confirm_spec`], after the rollout of a plan, which may have brought a spec.
+pub(crate) async fn confirm_plan(session: &Session, app: &str, before: Option<&Proxy>) -> anyhow::Result<()> {
+    if !rules_of(session, app).await.is_some_and(|after| needs_confirmation(before, &after, false)) {
+        return Ok(());
+    }
+    confirm(session, app).await
+}
+
 /// A command that changes something else succeeds while a host is down. One that changes nothing may repeat a command
 /// whose rules were not confirmed.
 fn needs_confirmation(before: Option<&Proxy>, after: &Proxy, is_repeat: bool) -> bool {
@@ -77,7 +85,12 @@ pub(crate) async fn confirm_secrets(
 /// The rules that the cluster has for the site of this spec. `None` unless both are private.
 pub(crate) async fn stored_rules(session: &Session, spec: &AppSpec) -> Option<Proxy> {
     private_site(spec)?;
-    let request = v1::GetAppRequest { name: spec.name.to_string() };
+    rules_of(session, spec.name.as_str()).await
+}
+
+/// The rules that the cluster has for this app's site. `None` unless it is private.
+pub(crate) async fn rules_of(session: &Session, app: &str) -> Option<Proxy> {
+    let request = v1::GetAppRequest { name: app.to_owned() };
     let app = time_limit::call(session, session.apps().get_app(request)).await.ok()?.app?;
     private_site(&stored_spec::parse(&app.name, &app.spec).ok()?).cloned()
 }

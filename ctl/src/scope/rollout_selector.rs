@@ -1,6 +1,7 @@
 //! Keeps `relupctl rollout` on the app that the options select. Only the cluster knows the app of an ID.
 
 use super::selectors::Selectors;
+use super::time_limit;
 use crate::connection::{Session, answer, present};
 use crate::error::Context as _;
 use crate::view::rollout::summary;
@@ -16,9 +17,17 @@ pub(crate) async fn expect_plan(
     if plan.parse::<PlanId>().is_err() {
         return Ok(selectors.expect_app(plan)?);
     }
-    let request = v1::GetPlanRequest { id: plan.to_owned(), ask: Vec::new() };
-    let app = present(answer(session.plans().get_plan(request).await)?.plan)?.app;
+    let app = app_of_plan(session, plan).await?;
     selectors.expect_app(&app).with_context(|| format!("plan {plan} belongs to {app}"))
+}
+
+/// `plan` is an ID or the name of an app.
+pub(crate) async fn app_of_plan(session: &Session, plan: &str) -> anyhow::Result<String> {
+    if plan.parse::<PlanId>().is_err() {
+        return Ok(plan.to_owned());
+    }
+    let request = v1::GetPlanRequest { id: plan.to_owned(), ask: Vec::new() };
+    Ok(present(time_limit::call(session, session.plans().get_plan(request)).await?.plan)?.app)
 }
 
 /// `rollout` is an ID, the name of an app, or empty for the rollout in progress. Returns what to send in its place.

@@ -80,6 +80,7 @@ pub(crate) struct Grouped(pub(crate) Vec<(String, Vec<String>)>);
 impl Grouped {
     pub(crate) fn add(&mut self, text: String, node: &str) {
         match self.0.iter_mut().find(|(known, _)| *known == text) {
+            Some((_, nodes)) if nodes.iter().any(|known| known == node) => {}
             Some((_, nodes)) => nodes.push(node.to_owned()),
             None => self.0.push((text, vec![node.to_owned()])),
         }

@@ -96,13 +96,16 @@ impl EvaluationCheck {
         Ok(Some(NewVariables { unset, set, of_host: None }))
     }
 
-    /// Whether the evaluation may have lacked a variable or a file that only a real start gets.
+    /// Whether the evaluation may have lacked what only a real start gets: a variable, a file or a nested call's output.
     async fn may_work_at_boot(
         &self,
         to: &ReleaseVersion,
         attempt: &StartAttempt,
         failure: &str,
     ) -> Result<bool> {
+        if attempt.has_skipped_call {
+            return Ok(true);
+        }
         let layout = self.root.layout.clone();
         let release = layout.release(to);
         let to = to.clone();

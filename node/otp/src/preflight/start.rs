@@ -43,14 +43,16 @@ impl StartChecks {
         })
     }
 
-    /// `boot`: the target's start script can start a VM. If the running version fails the same test, the result says
-    /// nothing about the target.
+    /// `boot`: the target's start script can start a VM. If the running version fails the same test, or the script
+    /// lacked the output of a nested call, the result says nothing about the target.
     pub(crate) async fn check_start(&self, attempt: &StartAttempt, transition: &Transition) -> Option<Check> {
         let StartOutcome::Fails(reason) = &attempt.starts else { return None };
         let reason = Message::from_line(reason).context(format!("{} would not start", transition.to.version));
         let control = match transition.old_version() {
-            Some(from) => self.renderer.try_start(from, transition.method).await.starts,
-            None => StartOutcome::Unknown,
+            Some(from) if !attempt.has_skipped_call => {
+                self.renderer.try_start(from, transition.method).await.starts
+            }
+            Some(_) | None => StartOutcome::Unknown,
         };
         let result = match control {
             StartOutcome::Starts => failed(

@@ -256,7 +256,8 @@ async fn expect_secret_keys(hosts: &ContainerHosts) -> anyhow::Result<()> {
         ensure!(!shows_key(&shown), "{command:?} shows a key");
     }
     let secrets: Vec<serde_json::Value> = ctl.json(&["app", "secret", "list", APP]).await?;
-    ensure!(secrets.is_empty(), "the app has secrets: {secrets:?}");
+    let are_own = secrets.iter().all(|secret| secret["name"] == "DOOR");
+    ensure!(are_own, "the app has other secrets than its site's password: {secrets:?}");
     for host in hosts.all() {
         ensure!(
             !shows_key(&host.run(&["journalctl", "--no-pager"]).await?),
