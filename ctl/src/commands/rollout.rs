@@ -2,6 +2,7 @@
 
 use crate::connection::{Session, answer, present};
 use crate::error::exit::Exit;
+use crate::hosts::site_access;
 use crate::output::human;
 use crate::prompt::risk::Consent;
 use crate::rollout::start::{Override, PlanRiskArgs, start};
@@ -157,7 +158,15 @@ pub(crate) async fn run(mut command: Command, scope: &Scope) -> anyhow::Result<E
     match command {
         Command::Start { plan, watch, exception, risks } => {
             let consent = risks.offered_in(Consent::new(session.format, false));
-            return start(session, plan, watch, exception, consent).await;
+            // If the plan cannot be read, starting it gives the better error.
+            let app = if watch { rollout_selector::app_of_plan(&session, &plan).await.ok() } else { None };
+            let Some(app) = app else { return start(session, plan, watch, exception, consent).await };
+            let rules_before = site_access::rules_of(&session, &app).await;
+            let exit = start(session.clone(), plan, watch, exception, consent).await?;
+            if exit == Exit::Done {
+                site_access::confirm_plan(&session, &app, rules_before.as_ref()).await?;
+            }
+            return Ok(exit);
         }
         Command::Watch(Selector { rollout }) => {
             return watch::run(session, rollout.unwrap_or_default()).await;

@@ -3,9 +3,8 @@
 use super::watch;
 use crate::connection::{Session, present};
 use crate::error::exit::Exit;
-use crate::hosts::site_access;
 use crate::prompt::risk::{Consent, UNCHANGED};
-use crate::scope::{rollout_selector, time_limit};
+use crate::scope::time_limit;
 use crate::view::rollout::summary;
 use clap::builder::NonEmptyStringValueParser;
 use relupd_core::risk::{ALLOW_DOWNTIME, ALLOW_PUBLIC, FORCE, RETRY};
@@ -53,22 +52,13 @@ pub(crate) async fn start(
     exception: Override,
     mut consent: Consent,
 ) -> anyhow::Result<Exit> {
-    // If the plan cannot be read, starting it gives the better error.
-    let rules_before = match rollout_selector::app_of_plan(&session, &plan_id).await {
-        Ok(app) => site_access::rules_of(&session, &app).await,
-        Err(_) => None,
-    };
     let started = request(&session, plan_id.clone(), exception, &mut consent).await?;
     let v1::RolloutSummary { id, app, version, .. } = summary(&started)?.clone();
     if app == plan_id {
         session.format.note(format!("starting the newest plan for {app}, which deploys {version}"));
     }
     if watch {
-        let exit = watch::run(session.clone(), id).await?;
-        if exit == Exit::Done {
-            site_access::confirm_plan(&session, &app, rules_before.as_ref()).await?;
-        }
-        return Ok(exit);
+        return watch::run(session, id).await;
     }
     session.format.print(&started, |_| format!("rollout {id} started"))?;
     session.format.note(format!("watch it with `relupctl rollout watch {id}`"));

@@ -142,7 +142,13 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
             if !request.force
                 && let Some(reason) = view::quorum::removal_costs_quorum(&self.0.observed(), state, node.id)
             {
-                return Err(costs_quorum(reason));
+                if !needs_drain {
+                    return Err(costs_quorum(reason));
+                }
+                let name = &node.name;
+                return Err(costs_quorum(reason.with_hint(format!(
+                    "a forced removal leaves the apps of {name} running; to stop them, run `relupctl node drain {name}` first"
+                ))));
             }
             if needs_drain {
                 return Err(runs_apps(message!(
