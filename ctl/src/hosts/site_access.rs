@@ -136,7 +136,7 @@ fn not_enforced(hosts: &[v1::Unanswered]) -> Message {
         .context(format!("the change is stored, but {names} may still admit visitors by the earlier rules"))
         .with_hint(
             "a host applies it as soon as relupd and its proxy work there, so fix that, or shut the host down and \
-             remove it with `relupctl node remove`; run the same command again to check",
+             run `relupctl node remove NODE`; then run the same command again to check",
         )
 }
 

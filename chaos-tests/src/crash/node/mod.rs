@@ -198,7 +198,7 @@ impl TestNode {
     pub(super) async fn play(&mut self, cell: &CrashCell) -> anyhow::Result<(CellVerdict, Duration)> {
         match self.play_within(cell, DEADLINE).await? {
             // The machine was too busy to get as far as the fault, which says nothing about the node.
-            (CellVerdict::NotReached { why }, _) if why.contains("progress_deadline") => {
+            (CellVerdict::NotReached { why }, _) if why.contains("made no progress") => {
                 self.points.disarm()?;
                 self.play_within(cell, PEACE).await
             }
