@@ -60,7 +60,7 @@ async fn a_domain_that_goes_is_named_and_is_a_risk_if_a_colleague_added_it() {
     checkout.commit("Retire a domain").await.unwrap();
     let gone = "no longer served: customer.test, old.test";
     let refusal = checkout.expect(1, &format!("{deploy} --yes")).await.unwrap();
-    assert_says(&refusal, &[gone, "to the spec: proxy.domains customer.test (by bob)\n", "`--force`"]);
+    assert_says(&refusal, &[gone, "your copy lacks: proxy.domains customer.test (by bob)\n", "`--force`"]);
     assert_says(&checkout.expect(1, "app apply relupd.app.toml").await.unwrap(), &["customer.test (by bob)"]);
 
     // ann wrote old.test, but bob's checkout has the commit that removes it.

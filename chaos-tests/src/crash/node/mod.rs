@@ -353,7 +353,7 @@ impl TestNode {
                     && (by == RevertedBy::Operator || self.instances().len() == 1)
             };
             // On a busy machine the deadline can expire first. `require_abort` then counts the cell as not reached.
-            let is_late = |rollout: &RolloutJson| rollout.summary.reason.contains("progress_deadline");
+            let is_late = |rollout: &RolloutJson| rollout.summary.reason.contains("made no progress");
             let seen = ctl.wait_for_rollout(&id, "a trial", |now| is_on_trial(now) || is_late(now)).await?;
             if !is_late(&seen) {
                 ctl.run(&["rollout", "abort", &id, "--revert"]).await?;
