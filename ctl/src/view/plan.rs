@@ -128,7 +128,7 @@ pub(crate) fn rollback_settings(plan: &v1::Plan) -> Vec<String> {
     if !kept_secrets.is_empty() {
         let note = message!(
             "these secrets have changed since, and keep their running values: {}", kept_secrets.join(", ");
-            hint: "if the release needs its earlier values, then run `relupctl rollback {} --settings {earlier_settings}`", plan.app
+            hint: "if the release needs its earlier values after this rollback, run `relupctl rollback {} --settings {earlier_settings}`", plan.app
         );
         lines.push(note.line());
     }
