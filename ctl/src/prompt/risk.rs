@@ -67,7 +67,7 @@ impl Consent {
         Self { may_ask: !yes && is_interactive(format), ..Self::default() }
     }
 
-    /// Declares a flag of the command. If it has `--force`, that stands in for the flags that it lacks.
+    /// Declares a flag of the command. `--force` also accepts the risks whose own flag the command does not have.
     pub(crate) fn with_flag(mut self, flag: &'static str, is_given: bool) -> Self {
         self.flags.insert(flag, is_given);
         self

@@ -71,7 +71,7 @@ fn failed(state: &ClusterState, rollout: &Rollout, reason: &HaltReason) -> Risk 
     Risk::new(RiskKind::FailedRelease, what.with_hint(format!("see `relupctl rollout show {}`", rollout.id)))
 }
 
-/// Why the rollout was halted, if that speaks against its release and not against a host.
+/// Why the rollout was halted, if the release was at fault and not a host.
 fn verdict(rollout: &Rollout) -> Option<&HaltReason> {
     let brings_release =
         rollout.previous.as_ref().is_none_or(|previous| !previous.is_of(&rollout.plan.to.release()));
