@@ -54,6 +54,7 @@ pub(crate) const STEPS: &[Step] = &[
     step("distribution", SUITE, PACKAGED, Required, Waiting, hosts::distribution),
     step("operations", SUITE, PACKAGED, Required, Waiting, hosts::operations),
     step("https", SUITE, PACKAGED, Required, Waiting, hosts::https),
+    step("domains", SUITE, PACKAGED, Required, Waiting, hosts::domains),
     step("faults", SUITE, PACKAGED, Required, Waiting, hosts::faults),
     step("servicing", SUITE, PACKAGED, Required, Waiting, hosts::servicing),
     step("upgrade", SUITE, &["samples", "package", "released"], Required, Waiting, hosts::upgrade),

@@ -2,8 +2,8 @@
 
 use super::{Cli, Command, completion};
 use crate::commands::{
-    app, audit, cluster, context, deploy, events, init, local, node, notify, operator, plan, release,
-    rollback, rollout, setup, status, upgrade, web,
+    app, audit, cluster, context, deploy, domains, events, init, local, node, notify, operator, plan,
+    release, rollback, rollout, setup, status, upgrade, web,
 };
 use crate::connection::Target;
 use crate::error::Context as _;
@@ -62,6 +62,7 @@ async fn dispatch(command: Command, global: Global, named_app: Option<String>) -
         Command::Rollout(command) => Box::pin(rollout::run(command, &scope)).await,
         Command::Rollback(args) => Box::pin(rollback::run(args, &scope)).await,
         Command::Quarantine(command) => release::run_quarantine(command, &scope.connect().await?).await,
+        Command::Domains(args) => domains::run(args, &scope.connect().await?).await.map(|()| Exit::Done),
         Command::Events(args) => events::run(args, &scope.connect().await?).await,
         Command::Audit { app } => audit::run(app.unwrap_or_default(), &scope.connect().await?).await,
         Command::Upgrade(command) => {
@@ -104,6 +105,9 @@ fn named_project(command: &Command, global: &Global) -> anyhow::Result<Option<Pr
 /// Whether the command may change the cluster. One that is not listed counts, as does a console, which can do anything.
 const fn changes_the_cluster(command: &Command) -> bool {
     use crate::commands::app::DaemonCommand as App;
+    if let Command::Domains(args) = command {
+        return !args.only_reads();
+    }
     !matches!(
         command,
         Command::Init(_)

@@ -10,8 +10,8 @@ mod secret_arguments;
 mod unknown_command;
 
 use crate::commands::{
-    app, cluster, deploy, events, init, local, node, notify, operator, plan, release, rollback, rollout,
-    setup, upgrade, web,
+    app, cluster, deploy, domains, events, init, local, node, notify, operator, plan, release, rollback,
+    rollout, setup, upgrade, web,
 };
 use crate::error;
 use crate::output::printable;
@@ -182,6 +182,14 @@ pub(crate) enum Command {
     /// lift the quarantine.
     #[command(subcommand, after_long_help = "Example:\n  relupctl quarantine list")]
     Quarantine(release::QuarantineCommand),
+    /// Show each domain's DNS and certificate state
+    ///
+    /// Lists the names in the specs, and those that apps list at `proxy.domains_from`, with the reason for each that is
+    /// refused or has no certificate.
+    #[command(
+        after_long_help = "Example:\n  relupctl domains shop --refresh\n  relupctl domains --drop old.example.org"
+    )]
+    Domains(domains::DomainsArgs),
     /// Manage the keys that sign relupd packages
     ///
     /// `relupctl cluster upgrade` installs a package only on hosts that trust its signing key. Set up the keys once,
@@ -268,6 +276,8 @@ impl Command {
             // Joining includes the transfer of the cluster state.
             Self::Cluster(cluster::Command::Join { .. } | cluster::Command::Rejoin { .. })
             | Self::Local(_) => Some(Duration::from_secs(120)),
+            // The apps may be slow to reply, and the names of their specs slow to resolve.
+            Self::Domains(_) => Some(Duration::from_secs(120)),
             // The daemon analyzes two whole releases, and allows each run of systools five minutes.
             Self::Release(release::Command::Relup(_) | release::Command::Diff { .. }) => {
                 Some(Duration::from_secs(360))

@@ -8,6 +8,7 @@ pub(crate) mod audit;
 pub(crate) mod cluster;
 pub(crate) mod context;
 pub(crate) mod deploy;
+pub(crate) mod domains;
 pub(crate) mod events;
 pub(crate) mod init;
 pub(crate) mod local;

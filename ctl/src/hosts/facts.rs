@@ -63,6 +63,8 @@ pub(crate) struct Facts {
     pub(crate) app: AppFacts,
     /// Whether relupd-proxy.service is enabled and active.
     pub(crate) proxy_runs: bool,
+    /// Whether the proxy is to serve every app of the cluster.
+    pub(crate) is_proxy_enrolled: bool,
     pub(crate) port_holders: Vec<Holder>,
     pub(crate) ports: PortFacts,
     /// The installed packages, and the names that they provide.
@@ -236,6 +238,7 @@ impl Facts {
                 has_low_ports: optional("app-low-ports").is_some(),
             },
             proxy_runs: optional("proxy-runs").is_some(),
+            is_proxy_enrolled: optional("proxy-enrolled").is_some(),
             port_holders: proxy::holders(fact("listeners"), fact("configuration")),
             ports: PortFacts::parse(fact("closed-ports"), fact("ports-table"), fact("listeners")),
             packages: packages(fact("packages")),

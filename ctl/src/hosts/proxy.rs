@@ -6,6 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 pub(crate) const START_SCRIPT: &str =
     concat!(include_str!("scripts/apt.sh"), include_str!("scripts/proxy.sh"));
 
+pub(crate) const ENROLL_SCRIPT: &str = include_str!("scripts/enroll-proxy.sh");
+
 const UNIT: &str = "relupd-proxy.service";
 
 /// A program that listens where the proxy would.

@@ -10,6 +10,7 @@ pub(crate) mod checks;
 pub(crate) mod cluster;
 pub(crate) mod crashes;
 pub(crate) mod deploy;
+pub(crate) mod domain;
 pub(crate) mod event;
 pub(crate) mod migrations;
 pub(crate) mod node;

@@ -66,6 +66,10 @@ pub(crate) fn node_text(node: &v1::Node, now: Timestamp, verbose: bool) -> Strin
         rows.push(("ssh", node.ssh.clone()));
         rows.push(("public", human::or_dash(&node.public_addresses.join(", "))));
     }
+    if let Some(old) = node.old_proxy_workers {
+        let serves = if node.serves_every_app { "serves every app" } else { "serves its own apps" };
+        rows.push(("proxy", format!("{serves}, {}", human::count(old as usize, "old worker"))));
+    }
     rows.extend(node.drain.as_ref().map(|drain| ("drained", drain_text(drain, now))));
     let head = fields(&rows);
     let apps = if node.instances.is_empty() {

@@ -144,6 +144,8 @@ service! { AppService {
     remove_certificate(RemoveCertificateRequest) -> RemoveCertificateResponse,
     renew_certificates(RenewCertificatesRequest) -> RenewCertificatesResponse,
     check_certificates(CheckCertificatesRequest) -> CheckCertificatesResponse,
+    list_domains(ListDomainsRequest) -> ListDomainsResponse,
+    drop_domains(DropDomainsRequest) -> DropDomainsResponse,
     compare_migrations(CompareMigrationsRequest) -> CompareMigrationsResponse,
     list_samples(ListSamplesRequest) -> ListSamplesResponse,
     remove_app(RemoveAppRequest) -> RemoveAppResponse,

@@ -7,7 +7,7 @@
 use crate::ids::NodeId;
 use crate::instance::InstanceState;
 use crate::state::ClusterState;
-use crate::state::app::App;
+use crate::state::app::{App, Instance};
 use crate::state::node::NodeRecord;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// The time in which peers notice that a host has stopped offering its instance.
 pub const NOTICE: Duration = Duration::from_secs(3);
 
-/// Each peer costs two checks a second, so a host has at most twice this many.
+/// Each peer costs a check a second, so a host has at most twice this many for an app.
 const PEERS_ON_EACH_SIDE: usize = 3;
 
 /// How far the ports for requests and for checks are above the daemon's.
@@ -76,14 +76,44 @@ impl Failover {
     }
 }
 
-/// The node's neighbors among the app's hosts. A node is a peer of each of its peers. Drained and unreachable nodes
-/// are included, because every change reloads the proxy.
+/// The hosts of the app to which this node's proxy may forward. Drained and unreachable nodes are included, because
+/// every change reloads the proxy.
+///
+/// A node that runs the app gets its neighbors among the app's hosts, and so is a peer of each of its peers. Any other
+/// node gets the neighbors that it would have.
 #[must_use]
 pub fn peers<'s>(state: &'s ClusterState, app: &App, node: NodeId) -> Vec<&'s NodeRecord> {
-    let hosts = Vec::from_iter(state.present_nodes().filter(|host| app.instances.contains_key(&host.id)));
+    let is_in_ring = |host: &&NodeRecord| host.id == node || app.instances.contains_key(&host.id);
+    let hosts = Vec::from_iter(state.present_nodes().filter(is_in_ring));
     let Some(own) = hosts.iter().position(|host| host.id == node) else { return Vec::new() };
     let neighbors = (0..hosts.len()).filter(|other| are_neighbors(own, *other, hosts.len()));
     neighbors.map(|other| hosts[other]).collect()
+}
+
+/// The nodes whose proxies get the app's visitors: its own hosts, and those that serve every app.
+pub fn site_hosts<'s>(state: &'s ClusterState, app: &'s App) -> impl Iterator<Item = &'s NodeRecord> {
+    let has_site = app.proxy().is_some();
+    state
+        .present_nodes()
+        .filter(move |node| app.instances.contains_key(&node.id) || (has_site && node.runs_proxy))
+}
+
+/// The nodes whose proxies serve the app although they do not run it, or soon will not.
+pub fn relays<'s>(state: &'s ClusterState, app: &'s App) -> impl Iterator<Item = &'s NodeRecord> {
+    let keeps_app = |node: &NodeRecord| {
+        let instance = app.instances.get(&node.id);
+        // The nodes of a first deploy settle only after its commit is decided.
+        let is_installed = |own: &Instance| own.settled.is_some() || own.must_revert_or_commit();
+        node.carries(&app.spec.placement) && instance.is_some_and(|own| !own.leaves && is_installed(own))
+    };
+    let is_served = app.proxy().is_some() && app.current.is_some();
+    state.present_nodes().filter(move |node| is_served && node.runs_proxy && !keeps_app(node))
+}
+
+/// Whether the app's requests may pass between hosts. Otherwise its proxies need no ports for each other.
+#[must_use]
+pub fn is_forwarded(state: &ClusterState, app: &App) -> bool {
+    app.proxy().is_some_and(|proxy| proxy.failover) || relays(state, app).next().is_some()
 }
 
 /// For two positions in a ring of this size.

@@ -17,6 +17,7 @@ pub mod health;
 pub mod https;
 pub mod ids;
 pub mod instance;
+pub mod listed;
 pub mod message;
 pub mod method;
 pub mod notify;

@@ -312,6 +312,7 @@ pub fn cluster_with(rollout: Rollout) -> ClusterState {
         spec_trial: None,
         maintenance: None,
         https: Arc::default(),
+        listed: Arc::default(),
         cluster: None,
         secrets: BTreeMap::new(),
         task: None,

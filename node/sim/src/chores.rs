@@ -4,12 +4,14 @@
 use crate::genesis::{self, VERSIONS};
 use crate::random::Random;
 use jiff::Timestamp;
+use relupd_core::format::Format;
 use relupd_core::ids::{AppName, Digest, NodeId};
 use relupd_core::spec::DistributionMode;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::https::{Chain, HttpsChange, SealedKey};
 use relupd_core::state::app::incident::{Incident, VmSession};
 use relupd_core::state::app::late_crash::RepeatedCrash;
+use relupd_core::state::app::listed::DomainChange;
 use relupd_core::state::authority::rotation::KeyCommand;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::{Certificate, HostAddresses, OperatorRecord, Role};
@@ -139,7 +141,6 @@ impl Chore {
                 let settings = Some(WebhookSettings { sealed: Vec::new(), is_chat: true, apps, topics });
                 state.fenced(Command::SetWebhook { name: WEBHOOK.to_owned(), settings })
             }
-            Self::TestWebhook => Command::TestWebhook { name: WEBHOOK.to_owned() },
             Self::RemoveWebhook => Command::SetWebhook { name: WEBHOOK.to_owned(), settings: None },
             Self::AddOperator => {
                 let (added_at, key) = (Timestamp::UNIX_EPOCH, Some(key));
@@ -164,6 +165,12 @@ impl Chore {
             Self::ConfirmOperator => keys(KeyCommand::ConfirmOperator { name }),
             Self::ReplaceOperatorKey => state.fenced(Command::ReplaceOperatorKey { name, certificate, key }),
             Self::RevokeOperator => Command::RevokeOperator { name },
+            Self::ReportIncident if state.format >= Format::OF_0_7 && state.next.event.is_multiple_of(2) => {
+                Command::SetRunsProxy { node: host, runs_proxy: !state.nodes.get(&host)?.runs_proxy }
+            }
+            Self::TestWebhook if state.format >= Format::OF_0_7 && state.next.event.is_multiple_of(2) => {
+                Command::ChangeDomains { app, change: Box::new(DomainChange::Refresh) }
+            }
             Self::RenameNode if state.next.event.is_multiple_of(3) => {
                 let addresses = HostAddresses { ssh: "root@203.0.113.7".to_owned(), public: Vec::new() };
                 Command::SetHostAddresses { node: host, addresses }
@@ -173,6 +180,7 @@ impl Chore {
                 let changes = [(LABEL.to_owned(), (!has_it).then(|| "r1".to_owned()))].into();
                 Command::SetNodeLabels { node: host, changes }
             }
+            Self::TestWebhook => Command::TestWebhook { name: WEBHOOK.to_owned() },
             Self::RenameNode => Command::RenameNode { node: host, name: "renamed".to_owned() },
             Self::ReportIncident => Command::ReportIncident {
                 node: host,

@@ -1,5 +1,7 @@
-//! Keeps an app's `proxy.services` in the hands of admins. A service publishes a port that its owner has kept on loopback,
-//! and its name is often not in the spec that a team deploys every day.
+//! Keeps the keys that reach beyond an app in the hands of admins: `proxy.services`, `proxy.paths` and `proxy.domains_from`.
+//!
+//! A service publishes a port that its owner has kept on loopback, and its name is often not in the spec that a team
+//! deploys every day.
 
 use relupd_core::spec::{AppSpec, Proxy};
 use relupd_core::{Message, bail, ensure, message};
@@ -19,6 +21,9 @@ pub(super) fn reconcile(
     if is_admin {
         let removal = |name| message!("the service {name} is no longer published with this spec"; hint: "to keep it, add it to `proxy.services`");
         return Ok(missing.map(|(name, _)| removal(name)).collect());
+    }
+    if let Some(proxy) = spec.proxy.as_deref() {
+        refuse_new_reach(applied.and_then(|applied| applied.proxy.as_deref()), proxy)?;
     }
     for (name, address) in &wanted {
         ensure!(
@@ -59,6 +64,23 @@ pub(super) fn reconcile(
     Ok(warnings)
 }
 
+/// A path shares the origin of another app, with its cookies. A list lets the app take any name that is still free.
+fn refuse_new_reach(applied: Option<&Proxy>, wanted: &Proxy) -> Result<(), Message> {
+    const HINT: &str = "have an admin deploy this spec once";
+    let has_paths = |applied: &Proxy| {
+        wanted.paths.is_subset(&applied.paths) && wanted.domains.is_subset(&applied.domains)
+    };
+    ensure!(
+        wanted.paths.is_empty() || applied.is_some_and(has_paths),
+        "only an admin can give an app paths on a domain with `proxy.paths`"; hint: "{HINT}"
+    );
+    ensure!(
+        wanted.domains_from.is_none() || applied.is_some_and(|applied| applied.domains_from == wanted.domains_from),
+        "only an admin can set `proxy.domains_from`"; hint: "{HINT}"
+    );
+    Ok(())
+}
+
 pub(super) fn services(spec: &AppSpec) -> BTreeMap<String, SocketAddr> {
     spec.proxy.as_ref().map(|proxy| proxy.services.clone()).unwrap_or_default()
 }
@@ -85,6 +107,31 @@ mod tests {
             let warnings = reconcile(Some(&spec(WITH_SERVICE)), &mut next, is_admin).unwrap();
             assert_eq!(next, spec(expected));
             assert!(warnings[0].text.contains(warning), "{warnings:?}");
+        }
+    }
+
+    #[test]
+    fn only_an_admin_can_add_paths_or_a_list_and_an_operator_can_keep_or_remove_them() {
+        let with = |keys: &str| spec(&format!("proxy = {{ ports = [4000], {keys} }}"));
+        let blog = with("domains = ['a.org'], paths = ['/blog', '/news']");
+        let shop = with("domains = ['a.org'], domains_from = '/domains'");
+        for (applied, next, is_allowed) in [
+            (&spec(PLAIN), &blog, false),
+            (&spec(PLAIN), &shop, false),
+            (&blog, &with("domains = ['a.org'], paths = ['/login']"), false),
+            (&blog, &with("domains = ['a.org', 'b.org'], paths = ['/blog']"), false),
+            (&shop, &with("domains = ['a.org'], domains_from = '/other'"), false),
+            (&blog, &with("domains = ['a.org'], paths = ['/blog']"), true),
+            (&shop, &shop, true),
+            (&shop, &spec(PLAIN), true),
+        ] {
+            assert_eq!(
+                reconcile(Some(applied), &mut next.clone(), false).is_ok(),
+                is_allowed,
+                "{:?}",
+                next.proxy
+            );
+            assert!(reconcile(Some(applied), &mut next.clone(), true).is_ok());
         }
     }
 

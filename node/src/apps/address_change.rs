@@ -132,6 +132,7 @@ mod tests {
             spec_trial: None,
             maintenance: None,
             https: Default::default(),
+            listed: Default::default(),
             cluster: None,
             secrets: BTreeMap::new(),
             task: None,

@@ -1,12 +1,14 @@
-//! Starts and polls operators' one-off commands on this host. The daemon stores nothing about them.
+//! Starts and polls one-off commands on this host: those of operators, and `https.dns_command`. The daemon stores nothing about them.
 
 use super::context::HostContext;
 use crate::agent::AgentContext as _;
 use relupd_core::ids::{AppName, CommandId, ReleaseName};
 use relupd_core::{AnyError, bail, causes, message};
 use relupd_host::launcher::one_off::{CommandOutput, Mode};
+use relupd_host::redact::Redactor;
+use relupd_host::settings::start::Environment;
 use relupd_otp::configuration::start_files::task_command;
-use relupd_proto::peer::v1::{RawRunQuestion, RunAnswer, RunQuestion};
+use relupd_proto::peer::v1::{DnsCommandQuestion, RawRunQuestion, RunAnswer, RunQuestion};
 use relupd_sys::clock::monotonic;
 
 /// Commands of a start script that act on the running VM or start a second one. They would also leave epmd running.
@@ -20,7 +22,7 @@ pub(super) async fn answer(
 ) -> Result<RunAnswer, AnyError> {
     let id = id.parse::<CommandId>().map_err(|error| causes(&error))?;
     if !command.is_empty() {
-        return start(host, app, id, command, Mode::Text).await;
+        return start(host, app, id, Program::Typed(command), Mode::Text).await;
     }
     host.open.commands.poll(id, monotonic());
     let tasks = host.job_host(app)?;
@@ -41,7 +43,7 @@ pub(super) async fn answer_raw(
 ) -> Result<RunAnswer, AnyError> {
     let id = question.id.parse::<CommandId>().map_err(|error| causes(&error))?;
     if !question.command.is_empty() {
-        return start(host, app, id, question.command, Mode::Raw).await;
+        return start(host, app, id, Program::Typed(question.command), Mode::Raw).await;
     }
     host.open.commands.poll(id, monotonic());
     let tasks = host.job_host(app)?;
@@ -52,12 +54,39 @@ pub(super) async fn answer_raw(
     Ok(answer)
 }
 
+/// The program and its secrets come from this host's copy of the spec, so a question cannot choose what gets them.
+pub(super) async fn start_dns_command(
+    host: &HostContext,
+    app: &AppName,
+    DnsCommandQuestion { id, arguments }: DnsCommandQuestion,
+) -> Result<RunAnswer, AnyError> {
+    let id = id.parse::<CommandId>().map_err(|error| causes(&error))?;
+    let node = host.node_settings();
+    node.cluster.read_barrier().await.map_err(|error| causes(&error))?;
+    let state = node.cluster.state();
+    let known = state.app(app)?;
+    let acme =
+        known.proxy().and_then(|proxy| proxy.https.as_ref()).filter(|acme| !acme.dns_command.is_empty());
+    let acme = acme.ok_or("the spec has no `dns_command`")?;
+    let secrets = node.secrets.open_newest(known, &acme.dns_secrets)?;
+    Redactor::of(app.as_str()).add_secrets(secrets.clone());
+    let command = [acme.dns_command.clone(), arguments].concat();
+    start(host, app, id, Program::Dns { command, secrets }, Mode::Text).await
+}
+
+enum Program {
+    /// As an operator has typed it.
+    Typed(Vec<String>),
+    /// It gets these secrets in addition to the app's.
+    Dns { command: Vec<String>, secrets: Environment },
+}
+
 /// Uses the permanent revision, because a rollout may still take a newer one back.
 async fn start(
     host: &HostContext,
     app: &AppName,
     id: CommandId,
-    command: Vec<String>,
+    program: Program,
     mode: Mode,
 ) -> Result<RunAnswer, AnyError> {
     let state = host.node_settings().cluster.state();
@@ -66,10 +95,14 @@ async fn start(
     let revision = revision.ok_or_else(|| {
         message!("app {app} is not installed on this node"; hint: "deploy it first, or choose another with --node")
     })?;
-    let command = in_release(&revision.name, command)?;
+    let (command, secrets) = match program {
+        Program::Typed(command) => (in_release(&revision.name, command)?, Environment::new()),
+        Program::Dns { command, secrets } => (command, secrets),
+    };
     host.open.commands.begin(id, app.clone(), revision.version.clone(), monotonic());
     let spec = known.spec_with(revision.settings);
-    let settings = host.node_settings().start_settings(&spec, revision.settings)?;
+    let mut settings = host.node_settings().start_settings(&spec, revision.settings)?;
+    settings.secrets.extend(secrets);
     let (tasks, _) = host.tasks(&spec)?;
     let command = task_command(&tasks, &revision.version, &command).await?;
     tasks.begin_command(id, command, settings, mode).await?;

@@ -1,7 +1,7 @@
 //! Answers operators' queries about an app on this host.
 
 use super::context::HostContext;
-use super::{one_off, own_port};
+use super::{domain_list, one_off, own_port};
 use crate::query::{AppHost, AppQuery, HostError};
 use async_trait::async_trait;
 use futures::future::join_all;
@@ -57,6 +57,15 @@ impl AppHost for HostContext {
             }
             AppQuery::OwnPorts(_) => {
                 answer.has_open_port = own_port::is_open(state.app(app)?, node.cluster.me())?
+            }
+            AppQuery::ListedDomains(_) => {
+                let address =
+                    self.proxy().address_of(app).await.ok_or("the instance is not behind the proxy")?;
+                let proxy = state.app(app)?.proxy().ok_or("the spec has no `[proxy]`")?;
+                answer.listed_domains = domain_list::fetch(address, proxy).await?;
+            }
+            AppQuery::DnsCommand(asked) => {
+                answer.run = Some(Box::pin(one_off::start_dns_command(self, app, asked)).await?)
             }
             AppQuery::Uid(_) => answer.uid = Some(self.vm(app)?.uid()),
             AppQuery::Console(asked) => {

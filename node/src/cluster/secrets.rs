@@ -57,7 +57,7 @@ impl SecretKeeper {
         pem: &str,
         voters: &BTreeSet<RaftId>,
     ) -> Result<SealedKey, Message> {
-        let sealed = Self::seal(state, pem.as_bytes(), &state.keepers(app, voters));
+        let sealed = Self::seal(state, pem.as_bytes(), &state.keepers(app, KEYS, voters));
         let Sealed { value, keys } =
             sealed.map_err(|error| causes(&error).context("cannot encrypt the key"))?;
         Ok(SealedKey { value, keys })
@@ -141,17 +141,35 @@ impl SecretKeeper {
             let Some(secret) = version.and_then(|version| app.secrets.get(name)?.get(&version)) else {
                 continue;
             };
-            ensure!(
-                secret.keys.contains_key(&self.me),
-                "secret {name} is not sealed for this node yet; a voter will seal it within seconds"
-            );
-            let value = self
-                .open(secret)
-                .map_err(|error| causes(&error).context(format!("cannot decrypt secret {name}")))?;
-            let value = String::from_utf8(value).map_err(|_| message!("secret {name} is not valid UTF-8"))?;
-            values.insert(name.to_owned(), value);
+            values.insert(name.to_owned(), self.open_text(name, secret)?);
         }
         Ok(values)
+    }
+
+    /// The newest values of these secrets, by name.
+    pub(crate) fn open_newest(
+        &self,
+        app: &App,
+        names: &BTreeSet<String>,
+    ) -> Result<BTreeMap<String, String>, Message> {
+        let open = |name: &String| {
+            let secret = app.newest_secret(name).ok_or_else(
+                || message!("secret {name} is not set"; hint: "run `relupctl secrets set {} {name}`", app.name()),
+            )?;
+            Ok((name.clone(), self.open_text(name, secret)?))
+        };
+        names.iter().map(open).collect()
+    }
+
+    fn open_text(&self, name: &str, secret: &SecretVersion) -> Result<String, Message> {
+        ensure!(
+            secret.keys.contains_key(&self.me),
+            "secret {name} is not sealed for this node yet; a voter will seal it within seconds"
+        );
+        let value = self
+            .open(secret)
+            .map_err(|error| causes(&error).context(format!("cannot decrypt secret {name}")))?;
+        String::from_utf8(value).map_err(|_| message!("secret {name} is not valid UTF-8"))
     }
 }
 

@@ -10,7 +10,7 @@ use relupd_core::ids::AppName;
 use relupd_core::serving::ProxyState;
 use relupd_core::state::ClusterState;
 use relupd_host::limits::memory;
-use relupd_net::membership::{AppGossip, Gossip, Libraries, NodeFacts};
+use relupd_net::membership::{AppGossip, Gossip, Libraries, NodeFacts, ProxyGossip};
 use relupd_sys::clock::monotonic;
 use relupd_sys::durable::blocking;
 use relupd_sys::program::{glibc, program};
@@ -36,6 +36,7 @@ pub(super) struct HostFacts {
     pub(super) app_problems: watch::Receiver<HostProblems>,
     pub(super) libraries: watch::Receiver<HostLibraries>,
     pub(super) proxy: watch::Receiver<BTreeMap<AppName, ProxyState>>,
+    pub(super) proxy_itself: watch::Receiver<Option<ProxyGossip>>,
     /// A note about the leftovers of removed releases.
     pub(super) remains: watch::Receiver<Option<String>>,
 }
@@ -73,6 +74,7 @@ impl HostFacts {
                 memory,
                 needs_reboot,
                 load,
+                proxy: self.proxy_itself.borrow_and_update().clone(),
                 restarted_tasks: listed.into_iter().take(MAX_LISTED_TASKS).collect(),
             });
             tokio::time::sleep(PAUSE).await;
@@ -81,6 +83,7 @@ impl HostFacts {
                 Ok(()) = self.app_problems.changed() => {}
                 Ok(()) = self.libraries.changed() => {}
                 Ok(()) = self.proxy.changed() => {}
+                Ok(()) = self.proxy_itself.changed() => {}
                 Ok(()) = self.remains.changed() => {}
                 Ok(()) = restarted.changed() => {}
                 () = tokio::time::sleep(INTERVAL) => {}

@@ -31,6 +31,7 @@ use crate::proxy::host::HostProxy;
 use crate::query::QueryRouter;
 use crate::releases::NodeReleases;
 use crate::sites::leader::watch_sites;
+use crate::sites::lists::ListPoller;
 use crate::sites::meter::SharedMeter;
 use crate::store::StoreError;
 use crate::store::server::StoreServer;
@@ -230,6 +231,7 @@ impl RunningMember {
             app_problems,
             libraries,
             proxy: proxy.states(),
+            proxy_itself: proxy.gossip(),
             remains,
         };
         tasks.spawn_restarting("host facts", (facts, Arc::clone(&gossip)), |(facts, gossip)| {
@@ -252,11 +254,6 @@ impl RunningMember {
         );
         let notifier = Notifier { cluster: cluster.clone(), signer: signer.clone(), gossip: gossip.views() };
         live.spawn_restarting("notifier", notifier, Notifier::run);
-        live.spawn_restarting(
-            "HTTPS certificates",
-            (cluster.clone(), secrets.clone()),
-            |(cluster, secrets)| https::run(Issuer::new(cluster, secrets)),
-        );
         let (loops, redirect_loops) = watch::channel(Vec::new());
         // A proxy with its own address serves no HTTPS, and so never redirects to it.
         if settings.proxy_listen.is_none() {
@@ -283,7 +280,7 @@ impl RunningMember {
         tasks.spawn_restarting("upkeep", upkeep, Upkeep::run);
         live.spawn_restarting("plan cleanup", placement, PlanPlacement::clean_up);
         let meter = SharedMeter::default();
-        proxy.start(&live, &cluster, &meter);
+        proxy.start(&live, &cluster, &secrets, &bus, &meter);
         let (outdated, outdated_apps) = watch::channel(OutdatedApps::new());
         live.spawn_restarting(
             "address change",
@@ -313,6 +310,13 @@ impl RunningMember {
             (cluster.clone(), queries.clone(), gossip.views()),
             |(cluster, queries, gossip)| watch_sites(cluster, queries, gossip),
         );
+        live.spawn_restarting(
+            "HTTPS certificates",
+            (cluster.clone(), secrets.clone(), queries.clone(), gossip.views()),
+            |(cluster, secrets, queries, gossip)| https::run(Issuer::new(cluster, secrets, queries, gossip)),
+        );
+        let poller = ListPoller { cluster: cluster.clone(), hosts: queries.clone(), gossip: gossip.views() };
+        live.spawn_restarting("domain lists", poller, ListPoller::run);
         live.spawn_essential("agents", agent::run(host));
         let handles = MemberHandles {
             cluster,

@@ -359,6 +359,7 @@ mod tests {
                 drain: None,
                 label_changes: BTreeMap::new(),
                 proxy_authority: None,
+                runs_proxy: false,
                 host: None,
             };
             state.nodes.insert(node(number), Arc::new(record));

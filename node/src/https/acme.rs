@@ -12,6 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use relupd_core::https::schedule::Advice;
 use relupd_core::message::escaped;
+use relupd_core::spec::is_wildcard;
 use relupd_core::state::app::https::Chain;
 use relupd_core::words::is_display_control;
 use relupd_core::{Message, message};
@@ -80,12 +81,29 @@ impl Ca {
         }
     }
 
+    /// Like [`Self::connect`], for an account whose [URL](Self::account_url) is known.
+    pub(super) async fn reconnect(directory: &str, key: &KeyPair, url: String) -> Result<Self, Setback> {
+        Self::with_account(directory, key.serialize_der().into(), url).await
+    }
+
+    pub(super) fn account_url(&self) -> &str {
+        self.account.id()
+    }
+
     /// For renewal information, which needs no account.
     pub(super) async fn anonymous(directory: &str) -> Result<Self, Setback> {
-        let transport = Transport::new().map_err(|error| setback(None, &Error::Other(error.into())))?;
         let (_, unused) = Key::generate_pkcs8().map_err(|error| setback(None, &error))?;
+        Self::with_account(directory, unused, String::new()).await
+    }
+
+    async fn with_account(
+        directory: &str,
+        key: PrivatePkcs8KeyDer<'static>,
+        url: String,
+    ) -> Result<Self, Setback> {
+        let transport = Transport::new().map_err(|error| setback(None, &Error::Other(error.into())))?;
         let builder = Account::builder_with_http(Box::new(transport.clone()));
-        let account = builder.from_parts(String::new(), unused, directory.to_owned()).await;
+        let account = builder.from_parts(url, key, directory.to_owned()).await;
         Ok(Self { account: account.map_err(|error| setback(transport.last(), &error))?, transport })
     }
 
@@ -130,7 +148,23 @@ impl Ca {
         })
     }
 
-    /// Returns the chain.
+    /// The content of the TXT record that proves a wildcard. `None` if the CA needs no proof any more.
+    pub(super) async fn dns_value(&self, order: &mut Order) -> Result<Option<String>, Setback> {
+        if order.state().status != OrderStatus::Pending {
+            return Ok(None);
+        }
+        let mut authorizations = order.authorizations();
+        let Some(authorization) = authorizations.next().await else { return Ok(None) };
+        let mut authorization = authorization.map_err(|error| self.setback(&error))?;
+        if authorization.status != AuthorizationStatus::Pending {
+            return Ok(None);
+        }
+        Ok(authorization
+            .challenge(ChallengeType::Dns01)
+            .map(|challenge| challenge.key_authorization().dns_value()))
+    }
+
+    /// Returns the chain. The TXT record of a wildcard must be visible.
     pub(super) async fn complete(
         &self,
         mut order: Order,
@@ -140,7 +174,7 @@ impl Ca {
         let (began, mut pause) = (monotonic(), FIRST_POLL);
         let failed = |error| self.setback(&error);
         if order.state().status == OrderStatus::Pending
-            && let Err(error) = accept_challenges(&mut order).await
+            && let Err(error) = accept_challenges(&mut order, domain).await
             && !is_failed_validation(self.transport.last(), &error)
         {
             return Err(failed(error));
@@ -213,14 +247,17 @@ fn check_profile(profile: &str, offered: &BTreeSet<&str>) -> Result<(), Message>
     ))
 }
 
-/// Every host can answer already, because the answer depends only on the account.
-async fn accept_challenges(order: &mut Order) -> Result<(), Error> {
+/// Every host can answer over HTTP already, because the answer depends only on the account.
+async fn accept_challenges(order: &mut Order, domain: &str) -> Result<(), Error> {
+    let (kind, name) = match is_wildcard(domain) {
+        true => (ChallengeType::Dns01, "the challenge dns-01"),
+        false => (ChallengeType::Http01, "the challenge http-01"),
+    };
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;
         if authorization.status == AuthorizationStatus::Pending {
-            let challenge = authorization.challenge(ChallengeType::Http01);
-            let mut challenge = challenge.ok_or(Error::Unsupported("the challenge http-01"))?;
+            let mut challenge = authorization.challenge(kind.clone()).ok_or(Error::Unsupported(name))?;
             if challenge.status == ChallengeStatus::Pending {
                 challenge.set_ready().await?;
             }

@@ -5,11 +5,14 @@ mod acme;
 mod blocks;
 mod cdn;
 mod chain;
+mod dns_command;
+mod dns_record;
 pub(crate) mod issuer;
+pub(crate) mod listed;
 pub(crate) mod loops;
 pub(crate) mod pem;
 mod pending;
-mod reachability;
+pub(crate) mod reachability;
 mod transport;
 pub(crate) mod trust;
 
@@ -47,6 +50,7 @@ pub(crate) async fn run(issuer: Issuer) {
         tokio::select! {
             () = lead(&issuer) => {}
             () = pending::watch(&issuer) => {}
+            () = listed::certify(&issuer) => {}
             _ = leadership.wait_for(|leadership| !leadership.is_self) => {}
         }
     }

@@ -6,6 +6,7 @@ use crate::health::probe::innermost;
 use crate::http_client;
 use crate::proxy::{CHALLENGE_PATH, SCHEME_PATH};
 use futures::future::join_all;
+use relupd_core::state::app::listed::DnsState;
 use relupd_core::{Message, message};
 use reqwest::redirect::Policy;
 use std::collections::BTreeSet;
@@ -64,6 +65,37 @@ pub(super) async fn is_reachable(domain: &str, thumbprint: &str) -> bool {
     !answers.is_empty() && answers.iter().all(Result::is_ok) && cause_of_loop(domain).await.is_none()
 }
 
+/// Where a name points. It reaches the cluster if a proxy answers at one of its addresses, and no other server responds at
+/// another: a host may be down, and this one may lack IPv6. With `minds_loops`, the redirect to HTTPS must be safe, too.
+pub(crate) async fn dns_state(domain: &str, thumbprint: &str, minds_loops: bool) -> DnsState {
+    let addresses = addresses(domain).await;
+    if addresses.is_empty() {
+        return DnsState::Missing;
+    }
+    // Customers choose these addresses, and must not have this host request anything from itself or its provider.
+    if let Some(address) = addresses.iter().find(|address| is_local(**address)) {
+        return DnsState::Elsewhere(format!("it points to {address}, which is no public address"));
+    }
+    let answers = join_all(addresses.iter().map(|address| try_challenge(domain, *address, thumbprint))).await;
+    let is_reached = answers.iter().any(Result::is_ok);
+    let mut problems = answers.into_iter().filter_map(Result::err);
+    let problem = match problems.find(|problem| problem.has_response || !is_reached) {
+        Some(problem) => Some(problem.reason),
+        None if minds_loops => cause_of_loop(domain).await,
+        None => None,
+    };
+    problem.map_or(DnsState::Ready, |problem| DnsState::Elsewhere(problem.line()))
+}
+
+fn is_local(address: IpAddr) -> bool {
+    let address = address.to_canonical();
+    let is_link_local = match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    };
+    address.is_loopback() || address.is_unspecified() || is_link_local
+}
+
 /// Why visitors get a redirect loop whenever the hosts have a certificate for the domain. `None` if they do not, or if
 /// that is unknown.
 pub(super) async fn cause_of_loop(domain: &str) -> Option<Message> {
@@ -83,20 +115,27 @@ async fn addresses(domain: &str) -> Vec<IpAddr> {
     addresses.into_iter().take(MAX_ADDRESSES).collect()
 }
 
+/// Why an address has not answered a challenge.
+struct FailedChallenge {
+    reason: Message,
+    /// Whether some server has responded there.
+    has_response: bool,
+}
+
 async fn ask(domain: &str, address: IpAddr, thumbprint: &str) -> Result<(), Message> {
+    try_challenge(domain, address, thumbprint).await.map_err(|failed| failed.reason)
+}
+
+async fn try_challenge(domain: &str, address: IpAddr, thumbprint: &str) -> Result<(), FailedChallenge> {
     let answer = format!("{TOKEN}.{thumbprint}");
     let url = |scheme: &str| format!("{scheme}://{domain}{CHALLENGE_PATH}{TOKEN}");
-    let response = match get(&url("http"), domain, &[address]).await {
-        Ok(response) => response,
-        Err(error) if error.is_timeout() => {
-            return Err(message!("{address} does not respond on port 80"; hint: "{POINT_TO_HOSTS}"));
-        }
-        Err(error) => {
-            return Err(
-                message!("port 80 of {address} fails with {}", innermost(&error); hint: "{POINT_TO_HOSTS}"),
-            );
-        }
-    };
+    let response = get(&url("http"), domain, &[address]).await.map_err(|error| {
+        let reason = match error.is_timeout() {
+            true => message!("{address} does not respond on port 80"),
+            false => message!("port 80 of {address} fails with {}", innermost(&error)),
+        };
+        FailedChallenge { reason: reason.with_hint(POINT_TO_HOSTS), has_response: false }
+    })?;
     if response.body == answer {
         return Ok(());
     }
@@ -107,7 +146,7 @@ async fn ask(domain: &str, address: IpAddr, thumbprint: &str) -> Result<(), Mess
             return Ok(());
         }
     }
-    Err(response.failed_challenge(domain, address))
+    Err(FailedChallenge { reason: response.failed_challenge(domain, address), has_response: true })
 }
 
 /// Connects to one of these addresses. Like a CA that follows a redirect, it accepts any certificate: neither the request
@@ -125,4 +164,24 @@ async fn get(url: &str, domain: &str, addresses: &[IpAddr]) -> reqwest::Result<D
     let mut response = client.get(url).send().await?;
     let body = response.chunk().await?.unwrap_or_default();
     Ok(DomainResponse { status: response.status(), headers: response.headers().clone(), body })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listed_name_cannot_lead_to_the_host_itself_or_its_link() {
+        for (address, expected) in [
+            ("127.0.0.53", true),
+            ("::ffff:127.0.0.1", true),
+            ("0.0.0.0", true),
+            ("169.254.0.9", true),
+            ("fe80::1", true),
+            ("10.0.0.7", false),
+            ("203.0.113.7", false),
+        ] {
+            assert_eq!(is_local(address.parse().unwrap()), expected, "{address}");
+        }
+    }
 }

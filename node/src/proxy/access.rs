@@ -11,28 +11,26 @@ const IS_ADMITTED: &str = "{ var(txn.is_admitted) -m found }";
 /// Also holds if a trusted balancer has ended the visitor's TLS.
 const IS_HTTPS: &str = "{ var(txn.scheme) -m str https }";
 
-/// Needs the variables `app`, `client` and `scheme`, and the ACL `trusted.APP` if the app has balancers. No path is exempt, because
-/// the app may read a path differently. What must stay public has been answered by earlier rules.
-pub(super) fn rules(app: &AppName, site: &Site) -> Vec<String> {
+/// Needs the variables `app`, `client`, `scheme` and `is_balancer`. No path is exempt, because the app may read a path
+/// differently. What must stay public has been answered by earlier rules.
+pub(super) fn rules(app: &AppName, site: &Site, has_https: bool) -> Vec<String> {
     if !site.proxy.is_private() {
         return Vec::new();
     }
     let is_app = is_for(app);
-    let needs_https = site.proxy.https.is_some() && site.proxy.password_secret.is_some();
+    let needs_https = has_https && site.proxy.password_secret.is_some();
     let mut lines = Vec::new();
-    let refusal = match &site.password {
+    let refusal = match has_password(site) {
         _ if site.proxy.password_secret.is_none() => response(403, "This site is private."),
-        Some(HashedPassword { salt, digest }) if is_word(salt) && is_word(digest) => {
-            let has_password = format!("{{ http_auth_pass,concat({salt}),sha2(256),hex -m str {digest} }}");
+        Some(has_password) => {
             // A client whose password worked over plain HTTP would keep sending it that way.
             let is_safe = if needs_https { format!(" {IS_HTTPS}") } else { String::new() };
             lines.push(format!("{ADMIT} if {is_app}{is_safe} {has_password}"));
-            // The app might log the password. Any other credentials are the app's own.
-            lines.push(format!("http-request del-header authorization if {is_app} {has_password}"));
+            lines.extend(remove_password(site, &is_app));
             let challenge = format!(r#"hdr www-authenticate 'Basic realm="{app}", charset="UTF-8"'"#);
             format!("{} {challenge}", response(401, "This site needs a password."))
         }
-        Some(_) | None => {
+        None => {
             lines.push(format!(
                 "http-request del-header authorization if {is_app} {{ req.fhdr(authorization) -i -m beg basic }}"
             ));
@@ -49,17 +47,25 @@ pub(super) fn rules(app: &AppName, site: &Site) -> Vec<String> {
     lines
 }
 
+/// The app might log the password. Any other credentials are the app's own.
+pub(super) fn remove_password(site: &Site, condition: &str) -> Option<String> {
+    Some(format!("http-request del-header authorization if {condition} {}", has_password(site)?))
+}
+
+/// The condition that a request has the site's password. `None` if the site accepts none.
+fn has_password(site: &Site) -> Option<String> {
+    let HashedPassword { salt, digest } = site.password.as_ref()?;
+    (is_word(salt) && is_word(digest))
+        .then(|| format!("{{ http_auth_pass,concat({salt}),sha2(256),hex -m str {digest} }}"))
+}
+
 fn admit_networks(app: &AppName, proxy: &Proxy) -> Vec<String> {
     let mut lines = listed(&format!("acl allowed.{app} var(txn.client) -m ip --"), &proxy.allow);
     if lines.is_empty() {
         return lines;
     }
-    let mut rule = format!("{ADMIT} if {} allowed.{app}", is_for(app));
-    if proxy.trusted.iter().any(|network| is_word(network)) {
-        // The client is still the balancer if the visitor's address cannot be read, which a visitor can cause.
-        rule = format!("{rule} !trusted.{app}");
-    }
-    lines.push(rule);
+    // The client is still the balancer if the visitor's address cannot be read, which a visitor can cause.
+    lines.push(format!("{ADMIT} if {} allowed.{app} !{{ var(txn.is_balancer) -m found }}", is_for(app)));
     lines
 }
 
@@ -72,7 +78,6 @@ fn response(status: u16, text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use relupd_core::spec::Acme;
 
     fn rules_of(allow: &[&str], secret: Option<&str>, digest: Option<&str>) -> String {
         let proxy = Proxy {
@@ -82,18 +87,14 @@ mod tests {
         };
         let password =
             digest.map(|digest| HashedPassword { salt: "00".to_owned(), digest: digest.to_owned() });
-        rules(&"shop".parse().unwrap(), &Site { proxy, password, ..Site::default() }).join("\n")
+        rules(&"shop".parse().unwrap(), &Site { proxy, password, ..Site::default() }, false).join("\n")
     }
 
     #[test]
     fn with_https_plain_http_is_refused_before_a_password_is_requested() {
-        let proxy = Proxy {
-            https: Some(Acme { directory: "https://ca.example".to_owned(), profile: None }),
-            password_secret: Some("DOOR".to_owned()),
-            ..Proxy::default()
-        };
+        let proxy = Proxy { password_secret: Some("DOOR".to_owned()), ..Proxy::default() };
         let password = Some(HashedPassword { salt: "00".to_owned(), digest: "11".to_owned() });
-        let lines = rules(&"shop".parse().unwrap(), &Site { proxy, password, ..Site::default() });
+        let lines = rules(&"shop".parse().unwrap(), &Site { proxy, password, ..Site::default() }, true);
         let [admit, _, plain, challenge] = &lines[..] else { panic!("{lines:?}") };
         assert!(admit.starts_with(ADMIT) && admit.contains(IS_HTTPS), "{admit}");
         assert!(plain.contains("status 403") && plain.ends_with(&format!("!{IS_HTTPS}")), "{plain}");

@@ -4,8 +4,7 @@ use super::frontend::{self, ENDLESS, SERVICES};
 use super::peers::Peering;
 use super::site::{Site, Sites};
 use super::syntax::endpoint;
-use super::tls;
-use relupd_core::failover::Tier;
+use super::{listed, tls};
 use relupd_core::ids::{AppName, Digest};
 use relupd_core::slots::Slot;
 use std::collections::BTreeMap;
@@ -14,12 +13,16 @@ use std::net::SocketAddr;
 
 pub(super) const SCRIPT: &str = include_str!("relupd.lua");
 
+/// Names another list in place of the certificates of listed domains. A check of the configuration leaves them out,
+/// because thousands take seconds to load.
+pub(super) const LISTED_VARIABLE: &str = "RELUPD_LISTED_CERTIFICATES";
+
 const GLOBAL: &str = "    fd-hard-limit 131072
     # Holds 32 kB of headers, with HAProxy's own overhead and the headers that it adds.
     tune.bufsize 36864
     # An HTTP/2 client can upload this much in each round trip.
     tune.h2.initial-window-size 1048576
-    # A new worker takes each peer for healthy until its first check.
+    # A new worker knows what its peers offer only after its first checks.
     max-spread-checks 1
     ssl-load-extra-files none";
 
@@ -103,17 +106,20 @@ pub(super) fn render(
     ];
     // It is among the defaults, because the Lua filter logs through its backend.
     lines.extend(frontend::log_target(sites).map(|line| format!("    {line}")));
+    let is_forwarded = |app: &AppName| peering.is_some_and(|peering| peering.plan.of_app.contains_key(app));
+    let forwarded = Vec::from_iter(sites.keys().filter(|app| is_forwarded(app)));
     if !sites.is_empty() {
-        let binds = binds(binding, &list, tls::default_certificate(sites).is_some());
-        lines.push(section("frontend web", &[binds, frontend::rules(sites)].concat()));
+        let binds = binds(binding, &list, sites);
+        lines.push(section("frontend web", &[binds, frontend::rules(sites, &forwarded)].concat()));
     }
     let mut files = BTreeMap::from([(list, certificates.clone())]);
-    if let Some(peering) = peering {
-        lines.extend(peering.sections().map(|(header, lines)| section(&header, &lines)));
+    if let Some(peering) = peering.filter(|_| !forwarded.is_empty()) {
+        lines.extend(peering.sections(sites).iter().map(|(header, lines)| section(header, lines)));
         files.extend(peering.files());
     }
-    for (app, site) in sites {
-        for (name, servers) in backends_of(app, site, peering) {
+    for (app, site) in sites.iter().filter(|(_, site)| !site.is_relayed) {
+        let failover = peering.filter(|_| site.proxy.failover && is_forwarded(app));
+        for (name, servers) in backends_of(app, site, &failover.map(Peering::backups).unwrap_or_default()) {
             lines.push(section(&format!("backend {name}"), &servers));
         }
     }
@@ -133,20 +139,11 @@ fn section(header: &str, lines: &[String]) -> String {
     format!("{header}\n    {}", lines.join("\n    "))
 }
 
-/// The name and the lines of each of an app's backends.
-fn backends_of(app: &AppName, site: &Site, peering: Option<&Peering<'_>>) -> Vec<(String, Vec<String>)> {
+/// The name and the lines of each of an app's backends. `backups` follows the server of each slot.
+fn backends_of(app: &AppName, site: &Site, backups: &[String]) -> Vec<(String, Vec<String>)> {
     let mut all = Vec::new();
-    let mut backups = Vec::new();
-    if !site.peers.is_empty()
-        && let Some(peering) = peering
-    {
-        backups = peering.backups(app, site);
-        for tier in Tier::BEST_FIRST {
-            all.extend(backends(app, tier.name()).into_iter().zip(peering.tier(app, site, tier)));
-        }
-    }
     for slot in Slot::BOTH {
-        all.extend(backends(app, slot).into_iter().zip(local_backends(&backups)));
+        all.extend(backends(app, slot).into_iter().zip(local_backends(backups)));
     }
     if !site.proxy.services.is_empty() {
         // relupd does not restart a service, so its clients have nothing to wait for.
@@ -165,24 +162,32 @@ fn local_backends(more: &[String]) -> [Vec<String>; 2] {
 
 /// The backends of a slot: for requests, and for streams.
 pub(super) fn backends(app: &AppName, slot: impl Display) -> [String; 2] {
-    [format!("{app}.{slot}"), format!("{app}.{slot}{ENDLESS}")]
+    let requests = format!("{app}.{slot}");
+    let streams = endless(&requests);
+    [requests, streams]
 }
 
-fn binds(binding: Binding, list: &str, has_default_certificate: bool) -> Vec<String> {
-    let mut tls = format!("ssl crt-list {list} alpn h2,http/1.1");
-    if !has_default_certificate {
+/// The backend for streams that belongs to this one.
+pub(super) fn endless(backend: &str) -> String {
+    format!("{backend}{ENDLESS}")
+}
+
+fn binds(binding: Binding, list: &str, sites: &Sites) -> Vec<String> {
+    let mut tls = format!("ssl crt-list {list}");
+    if sites.values().any(|site| site.has_listed_names) {
+        tls += &format!(" crt-list \"${{{LISTED_VARIABLE}-{}}}\"", listed::CERTIFICATE_LIST);
+    }
+    tls += " alpn h2,http/1.1";
+    if tls::default_certificate(sites).is_none() {
         tls += " strict-sni";
     }
     match binding {
         Binding::Only(address) => vec![format!("bind {}", endpoint(address))],
-        Binding::Public { has_ipv6 } => {
-            let ipv6 =
-                has_ipv6.then(|| ["bind :::80 v6only".to_owned(), format!("bind :::443 v6only {tls}")]);
-            ["bind :80".to_owned(), format!("bind :443 {tls}")]
-                .into_iter()
-                .chain(ipv6.into_iter().flatten())
-                .collect()
+        // Each line would have its own copy of every certificate.
+        Binding::Public { has_ipv6: true } => {
+            vec!["bind :80,:::80 v6only".to_owned(), format!("bind :443,:::443 v6only {tls}")]
         }
+        Binding::Public { has_ipv6: false } => vec!["bind :80".to_owned(), format!("bind :443 {tls}")],
     }
 }
 
@@ -215,11 +220,19 @@ mod tests {
             services: [(value(), "127.0.0.1:3000".parse().unwrap())].into(),
             ..Proxy::default()
         };
+        let guest =
+            Proxy { domains: ["a.org".to_owned()].into(), paths: [value()].into(), ..Proxy::default() };
+        let guest = Site { proxy: guest, hidden_paths: [value()].into(), ..Site::default() };
         let served = Served { domain: value(), others: vec![value()], is_valid: true, ..Served::default() };
         let certificates = [("a.pem".to_owned(), served)].into();
         let password = Some(HashedPassword { salt: value(), digest: value() });
         let site = Site { proxy, thumbprint: Some(value()), certificates, password, ..Site::default() };
-        let config = render(PUBLIC, &[("shop".parse().unwrap(), site)].into(), None, "");
+        let config = render(
+            PUBLIC,
+            &[("shop".parse().unwrap(), site), ("blog".parse().unwrap(), guest)].into(),
+            None,
+            "",
+        );
         assert!(!config.text.contains(":22"), "{}", config.text);
         assert_eq!(config.certificates, "");
     }

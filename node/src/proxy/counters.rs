@@ -16,6 +16,7 @@ pub(crate) struct Counts {
     pub(crate) errors: u64,
 }
 
+/// The counts of one app. It reads only that app's backends, so the work of all apps grows with their number alone.
 #[derive(Default)]
 pub(super) struct Counters {
     /// The last statistics of each worker.
@@ -25,10 +26,11 @@ pub(super) struct Counters {
 }
 
 impl Counters {
-    pub(super) async fn update(&mut self, master: &Master) -> Result<(), Message> {
+    pub(super) async fn update(&mut self, master: &Master, app: &AppName) -> Result<(), Message> {
+        let names = Slot::BOTH.map(|slot| backends(app, slot)).concat();
         let mut statistics = BTreeMap::new();
         for worker in master.processes().await?.unwrap_or_default().workers {
-            statistics.insert(worker, master.backends(worker).await?);
+            statistics.insert(worker, master.some_backends(worker, &names).await?);
         }
         for (worker, backends) in &statistics {
             for (name, now) in backends {

@@ -2,8 +2,8 @@
 
 use super::config::{Config, SCRIPT, read_map, script_name, write_map};
 use super::frontend::LOG_SOCKET;
-use super::process;
 use super::site::Site;
+use super::{listed, process};
 use relupd_core::ids::AppName;
 use relupd_core::{Message, message};
 use relupd_sys::durable::{self, blocking, if_found};
@@ -51,13 +51,20 @@ impl Files {
     pub(super) async fn write_sites(&self, sites: &BTreeMap<AppName, Site>) -> Result<(), Message> {
         let boot =
             write_map(&sites.iter().map(|(app, site)| (app.clone(), site.boot_route.clone())).collect());
-        let sites = serde_json::to_vec(sites).expect("it contains only strings");
+        let has_listed_names = sites.values().any(|site| site.has_listed_names);
+        let own = BTreeMap::from_iter(sites.iter().filter(|(_, site)| !site.is_relayed));
+        let sites = serde_json::to_vec(&own).expect("it contains only strings");
         let links = [("routes.map", self.routes.clone()), (LOG_SOCKET, self.log_socket.clone())];
         self.change(move |directory| {
             fs::create_dir_all(directory)?;
             update(&directory.join(SITES), &sites, MODE)?;
             update(&directory.join("boot.map"), boot.as_bytes(), MODE)?;
             update(&directory.join(script_name()), SCRIPT.as_bytes(), MODE)?;
+            for path in [listed::MAP, listed::CERTIFICATE_LIST].map(|name| directory.join(name)) {
+                if has_listed_names && !path.exists() {
+                    durable::replace(&path, b"", MODE)?;
+                }
+            }
             for (name, target) in links {
                 let link = directory.join(name);
                 if !fs::read_link(&link).is_ok_and(|found| found == target) {
@@ -77,6 +84,28 @@ impl Files {
             None => durable::remove_if_exists(&path),
         })
         .await
+    }
+
+    pub(super) async fn write(&self, file: &'static str, text: String) -> Result<(), Message> {
+        self.change(move |directory| update(&directory.join(file), text.as_bytes(), MODE)).await
+    }
+
+    pub(super) async fn remove(&self, files: BTreeSet<String>) -> Result<(), Message> {
+        self.change(move |directory| files.iter().try_for_each(|file| fs::remove_file(directory.join(file))))
+            .await
+    }
+
+    /// The files whose names end in this text.
+    pub(super) async fn with_suffix(&self, suffix: &'static str) -> Result<BTreeSet<String>, Message> {
+        self.change(move |directory| Ok(names_in(directory)?.filter(|name| name.ends_with(suffix)).collect()))
+            .await
+    }
+
+    pub(super) async fn read_certificate(&self, file: &str) -> Result<String, Message> {
+        let path = self.directory.join(file);
+        tokio::fs::read_to_string(&path)
+            .await
+            .map_err(|error| message!("cannot read {}: {error}", path.display()))
     }
 
     /// Those of these files that exist.
@@ -154,11 +183,9 @@ impl Files {
         );
         self.change(move |directory| {
             update(&directory.join(LAST_GOOD), &fs::read(directory.join(CONFIG))?, MODE)?;
-            let names =
-                fs::read_dir(directory)?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
             let is_versioned =
                 |name: &String| [".lua", ".list", ".pem"].iter().any(|end| name.ends_with(end));
-            let mut earlier = names.filter(|name| is_versioned(name) && !used.contains(name));
+            let mut earlier = names_in(directory)?.filter(|name| is_versioned(name) && !used.contains(name));
             earlier.try_for_each(|name| fs::remove_file(directory.join(name)))
         })
         .await
@@ -173,16 +200,20 @@ impl Files {
         .await
     }
 
-    async fn change(
+    async fn change<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Path) -> io::Result<()> + Send + 'static,
-    ) -> Result<(), Message> {
+        work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Message> {
         let directory = self.directory.clone();
         let changed = blocking(move || work(&directory)).await;
         changed.map_err(|error| {
             message!("cannot write the proxy's files for {}: {error}", self.directory.display())
         })
     }
+}
+
+fn names_in(directory: &Path) -> io::Result<impl Iterator<Item = String>> {
+    Ok(fs::read_dir(directory)?.flatten().filter_map(|entry| entry.file_name().into_string().ok()))
 }
 
 /// Skips an unchanged file, so that a full disk matters only when something changes.

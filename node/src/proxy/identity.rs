@@ -1,6 +1,8 @@
 //! Keeps the certificate that this host's proxy shows to its peers, and tells the cluster about its CA.
 
 use crate::cluster::Cluster;
+use relupd_core::failover;
+use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
 use relupd_core::{Message, causes, message};
@@ -9,6 +11,7 @@ use relupd_sys::clock::wall;
 use relupd_sys::durable::{self, blocking, if_found};
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -29,11 +32,13 @@ pub(super) fn read(file: &Path) -> Result<Option<ProxyAuthority>, Message> {
     Ok(authority)
 }
 
-/// Does nothing until an app has failover. `issued` gets the proxy's certificate and key.
+/// Does nothing until requests pass between hosts. `issued` gets the proxy's certificate and key.
 pub(super) async fn keep(file: &Path, cluster: &Cluster, issued: &watch::Sender<Option<String>>) {
     let node = cluster.me();
     let mut states = cluster.states();
-    while states.wait_for(|state| state.apps.values().any(|app| app.spec.has_failover())).await.is_ok() {
+    let is_needed =
+        |state: &Arc<ClusterState>| state.apps.values().any(|app| failover::is_forwarded(state, app));
+    while states.wait_for(is_needed).await.is_ok() {
         let path = file.to_owned();
         let authority = match blocking(move || renew(&path)).await {
             Ok(authority) => authority,

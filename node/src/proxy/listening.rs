@@ -2,18 +2,19 @@
 //! show only what the daemon intends.
 
 use super::config::backends;
-use super::master::{Backend, Master};
+use super::forwarding::PeerChecks;
+use super::master::Master;
 use super::port_holder::PortHolder;
 use super::process::ProxyService;
-use relupd_core::ids::AppName;
+use relupd_core::ids::{AppName, NodeId};
 use relupd_core::serving::ProxyState;
 use relupd_core::slots::Slot;
 use relupd_core::{Message, message};
-use std::collections::BTreeMap;
 
 /// What the worker that accepts connections has loaded.
 pub(super) struct CurrentWorker {
-    pub(super) backends: BTreeMap<String, Backend>,
+    pub(super) pid: Option<u32>,
+    pub(super) checks: PeerChecks,
     /// It is running, but has not responded. On an overloaded host, it may still serve.
     pub(super) is_silent: bool,
     /// Why it does not listen for any app.
@@ -26,11 +27,12 @@ impl CurrentWorker {
     pub(super) async fn inspect(
         master: &Master,
         service: &ProxyService,
+        peers: &[NodeId],
         config_problem: Option<Message>,
     ) -> Self {
-        let answer = backends_of_current(master).await;
+        let answer = ask_current(master, peers).await;
         let is_silent = answer.is_err();
-        let answer = answer.and_then(|backends| backends.ok_or_else(|| service.not_running()));
+        let answer = answer.and_then(|answer| answer.ok_or_else(|| service.not_running()));
         let mut failure = answer.as_ref().err().cloned();
         if (failure.is_some() || config_problem.is_some())
             && let Ok(binding) = service.binding()
@@ -42,13 +44,19 @@ impl CurrentWorker {
                 hint: "stop and disable that program; the proxy then starts automatically"
             ));
         }
-        Self { backends: answer.unwrap_or_default(), is_silent, failure, config_problem }
+        let (pid, checks) = answer.ok().unzip();
+        Self { pid, checks: checks.unwrap_or_default(), is_silent, failure, config_problem }
+    }
+
+    /// Why it does not serve the apps of other hosts as it should.
+    pub(super) fn problem(&self) -> Option<&Message> {
+        self.failure.as_ref().or(self.config_problem.as_ref())
     }
 
     pub(super) fn state_for(&self, app: &AppName) -> ProxyState {
         let [requests, _endless] = backends(app, Slot::A);
         let problem = match &self.failure {
-            None if self.backends.contains_key(&requests) => return ProxyState::Listening,
+            None if self.checks.backends.contains_key(&requests) => return ProxyState::Listening,
             None => self.config_problem.as_ref(),
             Some(failure) => Some(failure),
         };
@@ -58,7 +66,9 @@ impl CurrentWorker {
 }
 
 /// `None` if the proxy is not running.
-async fn backends_of_current(master: &Master) -> Result<Option<BTreeMap<String, Backend>>, Message> {
+async fn ask_current(master: &Master, peers: &[NodeId]) -> Result<Option<(u32, PeerChecks)>, Message> {
     let Some(worker) = master.processes().await?.unwrap_or_default().current() else { return Ok(None) };
-    master.backends(worker).await.map(Some)
+    let checks =
+        PeerChecks { backends: master.backends(worker).await?, offers: master.offers(worker, peers).await? };
+    Ok(Some((worker, checks)))
 }

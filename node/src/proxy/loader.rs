@@ -7,6 +7,7 @@ use super::config::{Config, render};
 use super::files::Files;
 use super::installation::Installation;
 use super::master::{Master, Processes};
+use super::peer_plan::PeerPlan;
 use super::peers::Peering;
 use super::process::{self, ChildProxy, ProxyService};
 use super::site::{Site, Sites};
@@ -50,6 +51,7 @@ struct LoadedConfig {
     worker: u32,
     id: String,
     sites: Sites,
+    peers: PeerPlan,
     at: Monotonic,
 }
 
@@ -86,7 +88,12 @@ impl Loader {
     }
 
     /// `identity` is the certificate and key for peers.
-    pub(super) async fn configure(&mut self, sites: &Sites, identity: &str) -> Result<(), Message> {
+    pub(super) async fn configure(
+        &mut self,
+        sites: &Sites,
+        peers: PeerPlan,
+        identity: String,
+    ) -> Result<(), Message> {
         if self.written.as_ref() != Some(sites) {
             self.files.write_sites(sites).await?;
             self.written = Some(sites.clone());
@@ -102,12 +109,13 @@ impl Loader {
         let sites = self.certificates.write(&self.files, sites).await;
         let installation = self.installation.id(&program?, monotonic()).await.to_owned();
         let address = self.service.cluster_address;
-        let identity = identity.to_owned();
+        let retry_socket = self.service.retry_socket();
         // Rendering takes a while if there are many domains.
-        let (config, sites) = blocking(move || {
-            let config =
-                render(binding, &sites, Peering::of(&sites, address, &identity).as_ref(), &installation);
-            (config, sites)
+        let (config, sites, peers) = blocking(move || {
+            let peering = Peering { plan: &peers, address, identity: &identity, retry_socket };
+            // Without peers, the proxy opens no port for them.
+            let peering = (!peers.admitted.is_empty()).then_some(&peering);
+            (render(binding, &sites, peering, &installation), sites, peers)
         })
         .await;
 
@@ -129,12 +137,13 @@ impl Loader {
 
         let needs_nothing = self.loaded.as_ref().is_some_and(|loaded| {
             let is_current = loaded.id == config.id && has_certificates;
-            is_current || can_wait(&loaded.sites, &sites, monotonic().since(loaded.at))
+            is_current
+                || (loaded.peers == peers && can_wait(&loaded.sites, &sites, monotonic().since(loaded.at)))
         });
         if !needs_nothing {
             match self.load(&config, processes, has_certificates).await {
                 Ok(Some(worker)) => {
-                    self.loaded = Some(LoadedConfig { worker, id: config.id, sites, at: monotonic() })
+                    self.loaded = Some(LoadedConfig { worker, id: config.id, sites, peers, at: monotonic() })
                 }
                 Ok(None) => return Err(self.service.not_running()),
                 Err(why) => {
@@ -213,7 +222,9 @@ fn can_wait(loaded: &Sites, wanted: &Sites, age: Duration) -> bool {
         let has_certificates = before.certificates.keys().eq(now.certificates.keys());
         before.proxy == now.proxy
             && before.password == now.password
-            && before.peers == now.peers
+            && before.is_relayed == now.is_relayed
+            && before.hidden_paths == now.hidden_paths
+            && before.has_listed_names == now.has_listed_names
             && before.thumbprint == now.thumbprint
             && (has_certificates || now.is_ordering)
     };

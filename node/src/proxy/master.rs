@@ -1,5 +1,7 @@
 //! Talks to HAProxy through its master socket. After a reload, old workers keep their clients, so every worker matters.
 
+use super::frontend::ENDLESS;
+use super::peers::offers_variable;
 use relupd_core::ids::NodeId;
 use relupd_core::{Message, message};
 use std::collections::BTreeMap;
@@ -10,11 +12,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
-use tokio::sync::RwLock;
+use tokio::sync::{Mutex, RwLock};
 use tokio::time::{sleep, timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A reload reads every certificate, and there may be thousands.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The socket also refuses connections during a reload, which an operator can start at any time.
@@ -25,6 +29,8 @@ pub(super) struct Master {
     was_running: AtomicBool,
     /// Commands wait for the end of a reload, during which the proxy would seem not to be running.
     reloading: RwLock<()>,
+    /// A worker changes one certificate at a time.
+    pub(super) transaction: Mutex<()>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -50,20 +56,18 @@ pub(super) struct Backend {
     /// The requests that were sent to the local instance, and those that it has answered with a status below 500.
     pub(super) sent: u64,
     pub(super) succeeded: u64,
-    /// By the name of the server.
-    pub(super) peers: BTreeMap<String, PeerCheck>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct PeerCheck {
-    pub(super) is_up: bool,
-    /// Whether the last check got a response, with any status.
-    pub(super) has_responded: bool,
+    /// Whether each of its other servers is up, by name.
+    pub(super) peers: BTreeMap<String, bool>,
 }
 
 impl Master {
     pub(super) const fn new(socket: PathBuf) -> Self {
-        Self { socket, was_running: AtomicBool::new(false), reloading: RwLock::const_new(()) }
+        Self {
+            socket,
+            was_running: AtomicBool::new(false),
+            reloading: RwLock::const_new(()),
+            transaction: Mutex::const_new(()),
+        }
     }
 
     /// `None` if the proxy is not running. The command must be safe to repeat.
@@ -107,8 +111,22 @@ impl Master {
         }
     }
 
-    async fn ask_worker(&self, worker: u32, command: &str) -> Result<String, Message> {
+    pub(super) async fn ask_worker(&self, worker: u32, command: &str) -> Result<String, Message> {
         self.ask(&format!("@!{worker} {command}")).await?.ok_or_else(|| message!("the proxy has exited"))
+    }
+
+    /// Sends several commands over one connection, and joins their responses.
+    async fn ask_worker_all(&self, worker: u32, commands: &[String]) -> Result<String, Message> {
+        self.ask_worker(worker, &commands.join(&format!("; @!{worker} "))).await
+    }
+
+    /// Whether the master process responds, and this worker does not.
+    pub(super) async fn is_silent(&self, worker: u32) -> bool {
+        self.ask(&format!("@!{worker} show version")).await.is_err()
+            && self
+                .processes()
+                .await
+                .is_ok_and(|found| found.is_some_and(|found| found.workers.contains(&worker)))
     }
 
     /// `None` if the proxy is not running.
@@ -155,13 +173,6 @@ impl Master {
         }
     }
 
-    /// Returns whether the worker has accepted it. Its responses are dropped, because they may quote the key.
-    pub(super) async fn set_certificate(&self, worker: u32, file: &str, pem: &str) -> Result<bool, Message> {
-        let begun = self.ask_once(&format!("@!{worker} set ssl cert {file} <<\n{pem}")).await?;
-        Ok(begun.is_some_and(|begun| begun.contains("Transaction"))
-            && self.ask_worker(worker, &format!("commit ssl cert {file}")).await?.contains("Success!"))
-    }
-
     /// Open connections stay.
     pub(super) async fn refuse_clients(&self, worker: u32) -> Result<(), Message> {
         self.ask_worker(worker, "disable frontend web").await.map(drop)
@@ -170,10 +181,49 @@ impl Master {
     /// Ends the requests and streams that come from this peer's address, and those that go to its servers.
     pub(super) async fn cut_off(&self, worker: u32, node: NodeId, address: IpAddr) -> Result<(), Message> {
         let listed = self.ask_worker(worker, "show sess").await?;
-        for session in sessions_of_peer(&listed, &node.to_string(), address) {
+        self.end_sessions(worker, &sessions_of_peer(&listed, &node.to_string(), address)).await
+    }
+
+    /// Ends the worker's websockets, event streams and long polls.
+    pub(super) async fn end_streams(&self, worker: u32) -> Result<(), Message> {
+        let listed = self.ask_worker(worker, "show sess").await?;
+        let is_stream = |fields: &str| field(fields, "be=").is_some_and(|backend| backend.ends_with(ENDLESS));
+        self.end_sessions(worker, &sessions(&listed, is_stream)).await
+    }
+
+    async fn end_sessions(&self, worker: u32, sessions: &[&str]) -> Result<(), Message> {
+        for session in sessions {
             self.ask_worker(worker, &format!("shutdown session {session}")).await?;
         }
         Ok(())
+    }
+
+    /// What each of these peers has last told the worker about its apps.
+    pub(super) async fn offers(
+        &self,
+        worker: u32,
+        peers: &[NodeId],
+    ) -> Result<BTreeMap<NodeId, String>, Message> {
+        if peers.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let commands = Vec::from_iter(peers.iter().map(|node| format!("get var {}", offers_variable(*node))));
+        let shown = self.ask_worker_all(worker, &commands).await?;
+        let of_peer = |node: &NodeId| {
+            let variable = offers_variable(*node);
+            Some((*node, shown.lines().find_map(|line| line.strip_prefix(&variable))?.to_owned()))
+        };
+        Ok(peers.iter().filter_map(of_peer).collect())
+    }
+
+    /// Those of these backends that the worker has.
+    pub(super) async fn some_backends(
+        &self,
+        worker: u32,
+        names: &[String],
+    ) -> Result<BTreeMap<String, Backend>, Message> {
+        let commands = Vec::from_iter(names.iter().map(|name| format!("show stat {name} 6 -1")));
+        Ok(parse_backends(&self.ask_worker_all(worker, &commands).await?))
     }
 
     pub(super) async fn backends(&self, worker: u32) -> Result<BTreeMap<String, Backend>, Message> {
@@ -193,29 +243,33 @@ fn parse_processes(text: &str) -> Processes {
     processes
 }
 
-/// A line starts like `0x55d0: proto=tcpv4 src=10.0.0.7:5120 fe=peers be=shop.a srv=app`.
+/// The sessions whose fields match. A line starts like `0x55d0: proto=tcpv4 src=10.0.0.7:5120 fe=peers be=shop.a srv=app`.
+fn sessions(listed: &str, matches: impl Fn(&str) -> bool) -> Vec<&str> {
+    let all = listed.lines().filter_map(|line| line.split_once(": "));
+    all.filter(|(_, fields)| matches(fields)).map(|(session, _)| session).collect()
+}
+
+fn field<'t>(fields: &'t str, name: &str) -> Option<&'t str> {
+    fields.split(' ').find_map(|field| field.strip_prefix(name))
+}
+
 fn sessions_of_peer<'t>(listed: &'t str, node: &str, address: IpAddr) -> Vec<&'t str> {
-    let mut sessions = Vec::new();
-    for (session, fields) in listed.lines().filter_map(|line| line.split_once(": ")) {
-        let field = |name: &str| fields.split(' ').find_map(|field| field.strip_prefix(name));
-        let source = field("src=").and_then(|source| source.rsplit_once(':')?.0.parse().ok());
-        let is_from_peer = field("fe=") == Some("peers") && source == Some(address);
-        if is_from_peer || field("srv=").is_some_and(|server| server.starts_with(node)) {
-            sessions.push(session);
-        }
-    }
-    sessions
+    sessions(listed, |fields| {
+        let source = field(fields, "src=").and_then(|source| source.rsplit_once(':')?.0.parse().ok());
+        let is_from_peer = field(fields, "fe=") == Some("peers") && source == Some(address);
+        is_from_peer || field(fields, "srv=").is_some_and(|server| server.starts_with(node))
+    })
 }
 
 /// Reads CSV by the names in its header, because versions differ in their columns.
 fn parse_backends(text: &str) -> BTreeMap<String, Backend> {
-    let mut lines = text.lines();
-    let header = Vec::from_iter(lines.next().unwrap_or_default().split(','));
+    let is_header = |line: &str| line.starts_with('#');
+    let header = Vec::from_iter(text.lines().find(|line| is_header(line)).unwrap_or_default().split(','));
     let mut backends = BTreeMap::new();
     let mut backend = Backend::default();
     let mut has_local_server = false;
     // The row of a backend follows those of its servers.
-    for line in lines.filter(|line| !line.is_empty()) {
+    for line in text.lines().filter(|line| line.contains(',') && !is_header(line)) {
         let text = |column: &str| {
             let position = header.iter().position(|name| *name == column);
             position.and_then(|position| line.split(',').nth(position)).unwrap_or_default()
@@ -242,12 +296,7 @@ fn parse_backends(text: &str) -> BTreeMap<String, Backend> {
                 backends.insert(text("# pxname").to_owned(), std::mem::take(&mut backend));
             }
             peer => {
-                let has_responded =
-                    ["L7OK", "L7STS"].iter().any(|result| text("check_status").ends_with(result));
-                backend.peers.insert(
-                    peer.to_owned(),
-                    PeerCheck { is_up: text("status").starts_with("UP"), has_responded },
-                );
+                backend.peers.insert(peer.to_owned(), text("status").starts_with("UP"));
             }
         }
     }
@@ -270,7 +319,7 @@ mod tests {
         let listed = "0x1: proto=tcpv6 src=fd00::7:5120 fe=peers be=shop.a srv=app\n\
                       0x2: proto=tcpv6 src=fd00::7:5121 fe=web be=shop.a srv=app\n\
                       0x3: proto=tcpv6 src=fd00::8:5122 fe=peers be=shop.a srv=app\n\
-                      0x4: proto=tcpv4 src=192.0.2.1:80 fe=web be=shop.a srv=N7.healthy\n";
+                      0x4: proto=tcpv4 src=192.0.2.1:80 fe=web be=forwarded srv=N7\n";
         assert_eq!(sessions_of_peer(listed, "N7", "fd00::7".parse().unwrap()), ["0x1", "0x4"]);
     }
 

@@ -1,11 +1,11 @@
 //! Runs the `haproxy` program: to validate a configuration, and as the proxy itself where systemd does not run it.
 
-use super::config::Binding;
+use super::config::{Binding, LISTED_VARIABLE};
 use relupd_core::{Message, message};
 use relupd_sys::durable::if_found;
 use relupd_sys::failure::LogFailure as _;
 pub use relupd_sys::program::haproxy;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
@@ -29,6 +29,7 @@ pub(super) fn installed() -> Result<PathBuf, Message> {
 pub(super) async fn validate(directory: &Path, file: &str) -> Result<(), Message> {
     let mut command = Command::new(installed()?);
     command.args(["-c", "-f", file]).current_dir(directory).stdin(Stdio::null()).kill_on_drop(true);
+    command.env(LISTED_VARIABLE, "/dev/null");
     let output = timeout(VALIDATION_TIMEOUT, command.output()).await.unwrap_or_else(|late| Err(late.into()));
     let output = output.map_err(|error| message!("cannot validate the proxy's configuration: {error}"))?;
     if matches!(output.status.code(), Some(0 | NO_LISTENER)) {
@@ -67,6 +68,11 @@ impl ProxyService {
                 hint: "set `proxy.listen` in its relupd.toml"
             )),
         }
+    }
+
+    /// The socket through which the proxy retries a request. It must be in a directory that the proxy can write to.
+    pub(super) const fn retry_socket(&self) -> &'static str {
+        if self.is_unit { "/run/relupd-proxy/retry.sock" } else { "retry.sock" }
     }
 
     pub(super) fn not_running(&self) -> Message {
@@ -129,6 +135,11 @@ impl ChildProxy {
         };
         self.child = Some(spawn().map_err(|error| message!("cannot start haproxy: {error}"))?);
         Ok(())
+    }
+
+    /// Kills the master and all its workers.
+    pub(super) fn kill(&mut self) -> io::Result<()> {
+        self.master()?.map_or(Ok(()), |master| Ok(kill_process_group(master, Signal::KILL)?))
     }
 
     pub(super) fn stop(&mut self) {

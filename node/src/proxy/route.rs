@@ -1,10 +1,8 @@
 //! Gathers the facts about one app, has its route decided, and passes that to the host's proxy.
 
 use super::host::HostProxy;
-use super::opened::OpenedCertificates;
-use super::password::SitePassword;
 use super::routes::{end_of_lease, route_entry};
-use super::site::{Peer, Site};
+use super::site_builder::SiteBuilder;
 use crate::cluster::{Cluster, SecretKeeper, node_variables};
 use crate::config::Settings;
 use crate::health::RunningHealth;
@@ -13,21 +11,18 @@ use relupd_core::Message;
 use relupd_core::driver::{DriverError, Liveness};
 use relupd_core::failover::{self, Failover};
 use relupd_core::health::Health;
-use relupd_core::https::{self, Domain};
-use relupd_core::ids::{AppName, NodeId, SettingsId};
+use relupd_core::ids::{AppName, SettingsId};
 use relupd_core::route::{Action, Facts, Instances, Route, Router, admits_unhealthy, hold_limit};
 use relupd_core::slots::Slot;
-use relupd_core::spec::{AppSpec, Listening, Proxy, resolve};
+use relupd_core::spec::{AppSpec, Listening, resolve};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::node::NodeRecord;
 use relupd_host::traffic::AppProxy;
-use relupd_net::identity::pem;
 use relupd_net::membership::GossipView;
 use relupd_sys::clock::{monotonic, wall};
 use relupd_sys::durable::{self, blocking, if_found};
 use relupd_sys::failure::LogFailure as _;
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,8 +44,7 @@ pub(crate) struct AppRoute {
     /// In the run directory, so that it survives the daemon but not a reboot.
     record: PathBuf,
     router: Mutex<Router>,
-    certificates: Mutex<OpenedCertificates>,
-    password: Mutex<SitePassword>,
+    builder: Mutex<SiteBuilder>,
 }
 
 impl AppRoute {
@@ -68,47 +62,13 @@ impl AppRoute {
         let stored = if_found(fs::read(&record)).ok_or_warn(&what).flatten();
         let router = stored.and_then(|text| serde_json::from_slice(&text).ok_or_warn(&what));
         let router = Mutex::new(router.unwrap_or_default());
-        let password = Mutex::new(SitePassword::new(secrets.clone()));
-        let certificates = Mutex::new(OpenedCertificates::new(secrets));
-        Self { app, cluster, proxy, health, settings, gossip, record, router, certificates, password }
-    }
-
-    async fn site(&self, app: &App, proxy: Proxy, boot_route: String) -> Site {
-        let account = if proxy.https.is_some() { app.https.account.as_ref() } else { None };
-        let now = wall();
-        let domains =
-            if self.proxy.serves_https() { https::domains(&app.https, &proxy, now) } else { Vec::new() };
-        let certificates = self.certificates.lock().await.of(app, &domains, now);
-        let is_ordering = domains.iter().any(Domain::is_being_ordered);
-        let password = self.password.lock().await.of(app, &proxy);
-        Site {
-            peers: if proxy.failover { self.peers(app) } else { BTreeMap::new() },
-            proxy,
-            boot_route,
-            thumbprint: account.map(|account| account.thumbprint.clone()),
-            certificates,
-            is_ordering,
-            password,
-        }
+        let builder = Mutex::new(SiteBuilder::new(secrets, proxy.serves_https()));
+        Self { app, cluster, proxy, health, settings, gossip, record, router, builder }
     }
 
     /// Why the site accepts no password, although it has one.
     pub(super) async fn password_problem(&self) -> Option<Message> {
-        self.password.lock().await.problem()
-    }
-
-    fn peers(&self, app: &App) -> BTreeMap<NodeId, Peer> {
-        let state = self.cluster.state();
-        let mut peers = BTreeMap::new();
-        for node in failover::peers(&state, app, self.cluster.me()) {
-            if let Some(certificate) = &node.proxy_authority {
-                peers.insert(
-                    node.id,
-                    Peer { address: node.address, authority: pem::encode(&certificate.as_slice().into()) },
-                );
-            }
-        }
-        peers
+        self.builder.lock().await.password_problem()
     }
 
     /// Whether an unhealthy instance is waiting to be admitted. One that does not listen is worse than the 503 page.
@@ -172,7 +132,9 @@ impl AppRoute {
         let is_up = instances.vms.iter().any(|vm| matches!(vm, Liveness::Up { .. }));
         let instance = app.instances.get(&me).filter(|instance| is_up || instance.settled.is_some());
         let Some(((spec, listening), instance)) = proxied.zip(instance) else {
-            return self.proxy.remove(&self.app).await.map(|()| None);
+            // An app that stays on this host without the proxy may serve its ports itself.
+            let frees_ports = !app.ends_on(me) && instance.is_some_and(|instance| instance.settled.is_some());
+            return self.proxy.remove(&self.app, frees_ports).await.map(|()| None);
         };
         let is_in_service = !app.ends_on(me) && !state.present(me).is_ok_and(NodeRecord::stops_apps);
         let (should_run, limit) = (app.running && is_in_service, hold_limit(&spec));
@@ -197,9 +159,13 @@ impl AppRoute {
         let mut after_boot =
             Route { action, slot: Slot::A, address: boots.of_slot(Slot::A), is_ready: should_run, failover };
         let is_maintenance = app.maintenance.is_some();
-        if is_maintenance || !app.running || !spec.has_failover() {
-            route.failover = Failover::default();
-            after_boot.failover = Failover::default();
+        let is_offered =
+            !is_maintenance && app.running && (spec.has_failover() || failover::is_forwarded(&state, app));
+        // A host that the app leaves goes on serving its visitors, like any host without it.
+        let forwards = is_offered && (spec.has_failover() || app.ends_on(me));
+        for Failover { offers, forwards_to } in [&mut route.failover, &mut after_boot.failover] {
+            offers.take_if(|_| !is_offered);
+            forwards_to.take_if(|_| !forwards);
         }
         let lease = end_of_lease(wall().as_second().unsigned_abs(), instances.is_loading);
         // A load balancer must pass the maintenance page on, also while the app is stopped.
@@ -207,7 +173,7 @@ impl AppRoute {
             let is_ready = if is_maintenance { is_in_service } else { route.is_ready };
             route_entry(&Route { is_ready, ..route }, is_maintenance, lease)
         };
-        let site = self.site(app, *spec.proxy.unwrap_or_default(), entry(after_boot)).await;
+        let site = self.builder.lock().await.build(app, *spec.proxy.unwrap_or_default(), entry(after_boot));
         self.proxy.set(&self.app, site, entry(route)).await.map(|()| Some(route))
     }
 }
@@ -222,7 +188,7 @@ impl AppProxy for AppRoute {
         let state = self.cluster.state();
         let me = self.cluster.me();
         state.apps.get(&self.app).is_some_and(|app| {
-            app.spec.has_failover()
+            failover::is_forwarded(&state, app)
                 && (app.ends_on(me) || state.present(me).is_ok_and(NodeRecord::stops_apps))
         })
     }

@@ -8,6 +8,7 @@ use relupd_core::ids::AppName;
 use relupd_core::route::{Action, HOLD_FOR_LOAD, HOLD_LEASE, Route};
 use relupd_sys::fail_point;
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 /// Replaces the route of a removed app in running workers. Without an entry, they would use its boot route.
 const REMOVED: &str = "down/a/127.0.0.1/0/0/0";
@@ -16,6 +17,9 @@ const REMOVED: &str = "down/a/127.0.0.1/0/0/0";
 const RENEWAL: u64 = 5;
 
 pub(super) struct Routes {
+    /// Of the apps that have an instance on this host.
+    own: BTreeMap<AppName, String>,
+    /// Those, and the routes of all other apps, as they were last applied.
     wanted: BTreeMap<AppName, String>,
     /// The routes that each worker is known to have.
     workers: BTreeMap<u32, BTreeMap<AppName, String>>,
@@ -23,22 +27,30 @@ pub(super) struct Routes {
 }
 
 impl Routes {
-    pub(super) const fn new(wanted: BTreeMap<AppName, String>) -> Self {
-        Self { wanted, workers: BTreeMap::new(), is_applied: false }
+    pub(super) const fn new(own: BTreeMap<AppName, String>) -> Self {
+        Self { own, wanted: BTreeMap::new(), workers: BTreeMap::new(), is_applied: false }
     }
 
     pub(super) fn set(&mut self, app: &AppName, route: Option<String>) {
-        if self.wanted.get(app) != route.as_ref() {
+        if self.own.get(app) != route.as_ref() {
             self.is_applied = false;
         }
         match route {
-            Some(route) => self.wanted.insert(app.clone(), route),
-            None => self.wanted.remove(app),
+            Some(route) => self.own.insert(app.clone(), route),
+            None => self.own.remove(app),
         };
     }
 
     pub(super) fn has(&self, app: &AppName) -> bool {
-        self.wanted.contains_key(app)
+        self.own.contains_key(app)
+    }
+
+    /// The address of the app's serving slot.
+    pub(super) fn address(&self, app: &AppName) -> Option<SocketAddr> {
+        let [_state, _slot, ip, port, ..] = Vec::from_iter(self.own.get(app)?.split('/'))[..] else {
+            return None;
+        };
+        Some(SocketAddr::new(ip.parse().ok()?, port.parse().ok()?))
     }
 
     pub(super) const fn is_applied(&self) -> bool {
@@ -46,9 +58,16 @@ impl Routes {
     }
 
     /// The file is written before the workers are listed, so a worker that starts meanwhile is covered by one or the other.
-    pub(super) async fn apply(&mut self, files: &Files, master: &Master) -> Result<(), Message> {
+    pub(super) async fn apply(
+        &mut self,
+        relayed: BTreeMap<AppName, String>,
+        files: &Files,
+        master: &Master,
+    ) -> Result<(), Message> {
         // The caller may give up while this waits.
         self.is_applied = false;
+        self.wanted = relayed;
+        self.wanted.extend(self.own.clone());
         let mut result = files.write_routes(&self.wanted).await;
         let workers = master.processes().await?.unwrap_or_default().workers;
         self.workers.retain(|worker, _| workers.contains(worker));
@@ -63,7 +82,7 @@ impl Routes {
         // If this fails halfway, nothing is known about the worker's routes.
         let known = self.workers.remove(&worker).unwrap_or_default();
         let changed = self.wanted.keys().filter(|app| known.get(*app) != self.wanted.get(*app));
-        let removed = known.keys().filter(|app| !self.has(app));
+        let removed = known.keys().filter(|app| !self.wanted.contains_key(*app));
         for app in Vec::from_iter(changed.chain(removed)) {
             fail_point::step("proxy", "route").await;
             master
@@ -101,6 +120,15 @@ pub(super) fn route_entry(route: &Route, is_maintenance: bool, lease: u64) -> St
     }
     let name = |tier: Option<Tier>| tier.map_or("none", Tier::name);
     format!("{entry}/{}/{}", name(route.failover.offers), name(route.failover.forwards_to))
+}
+
+/// The route of an app that has no instance on this host. Unless it `forwards`, its names get the 503 page.
+pub(super) fn relay_entry(forwards: bool, is_maintenance: bool, is_ready: bool) -> String {
+    if !forwards {
+        return REMOVED.to_owned();
+    }
+    let state = if is_maintenance { "maintenance" } else { "down" };
+    format!("{state}/a/127.0.0.1/0/0/{}/none/any", u8::from(is_ready))
 }
 
 #[cfg(test)]

@@ -1,11 +1,10 @@
 //! What the proxy serves for one app.
 
-use relupd_core::ids::{AppName, NodeId};
+use relupd_core::ids::AppName;
 use relupd_core::spec::Proxy;
 use relupd_core::state::app::https::KeyId;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(super) type Sites = BTreeMap<AppName, Site>;
@@ -25,9 +24,15 @@ pub(super) struct Site {
     /// Whether more certificates are about to arrive.
     #[serde(skip)]
     pub(super) is_ordering: bool,
-    /// Empty without `proxy.failover`.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) peers: BTreeMap<NodeId, Peer>,
+    /// Whether the app has no instance here, so that its requests go to other hosts.
+    #[serde(skip)]
+    pub(super) is_relayed: bool,
+    /// The paths at which the app lists its domains.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) hidden_paths: BTreeSet<String>,
+    /// Those names change without a reload, so they are not a part of the site.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_listed_names: bool,
     /// `None` without `proxy.password`, or if this host cannot read its secret. No password is accepted then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) password: Option<HashedPassword>,
@@ -39,14 +44,6 @@ pub(super) struct HashedPassword {
     pub(super) salt: String,
     /// The SHA-256 of the password followed by the text of the salt.
     pub(super) digest: String,
-}
-
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Peer {
-    /// Its daemon's.
-    pub(super) address: SocketAddr,
-    /// The CA of its proxy, in PEM.
-    pub(super) authority: String,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

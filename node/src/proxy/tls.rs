@@ -49,7 +49,10 @@ pub(super) fn rules(app: &AppName, site: &Site) -> Vec<String> {
              hdr cache-control no-store if {is_check}"
         ));
     }
-    let secure = names_acl(&format!("secure.{app}"), "txn.domain", site.secure_domains());
+    let mut secure = names_acl(&format!("secure.{app}"), "txn.domain", site.secure_domains());
+    if site.has_listed_names {
+        secure.push(format!("acl secure.{app} var(txn.listed) -m str -- {app}/https"));
+    }
     if !secure.is_empty() {
         lines.extend(secure);
         // Unlike 301, this status keeps the method and the body.

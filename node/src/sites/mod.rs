@@ -2,5 +2,6 @@
 //! `relupd_core::site` decides.
 
 pub(crate) mod leader;
+pub(crate) mod lists;
 pub(crate) mod meter;
 pub(crate) mod survey;

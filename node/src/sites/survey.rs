@@ -4,6 +4,7 @@ use crate::query::{AT_ONCE, AppQuery, QueryError, QueryRouter};
 use futures::future::join_all;
 use futures::{StreamExt as _, stream};
 use relupd_core::chain;
+use relupd_core::failover::site_hosts;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::site::SiteSurvey;
 use relupd_core::state::ClusterState;
@@ -44,14 +45,14 @@ impl Surveyor<'_> {
         survey
     }
 
-    /// Includes the hosts whose instance is down or drained, because their proxies still get requests.
+    /// Asks every host whose proxy gets the app's requests, also if its instance is down or drained, or it has none.
     pub(crate) async fn ask_all(
         &self,
         app: &App,
         query: &AppQuery,
     ) -> Vec<(NodeId, Result<AppAnswer, String>)> {
         let mut queries = Vec::new();
-        for &node in app.instances.keys().filter(|node| self.state.present(**node).is_ok()) {
+        for node in site_hosts(self.state, app).map(|node| node.id) {
             queries.push(async move { (node, self.ask(node, app.name(), query.clone()).await) });
         }
         stream::iter(queries).buffered(AT_ONCE).collect().await

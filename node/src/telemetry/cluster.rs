@@ -27,6 +27,8 @@ pub(crate) struct ClusterMetrics {
     split_mnesia: Labelled,
     proxy_down: Labelled,
     near_limit: Labelled,
+    old_proxy_workers: Gauge,
+    listed_domains: Labelled,
 }
 
 impl ClusterMetrics {
@@ -52,6 +54,10 @@ impl ClusterMetrics {
         registry.register("app_proxy_down", help, self.proxy_down.clone());
         let help = "1 while an app's VM on this host has nearly run out of atoms, processes or ports";
         registry.register("app_near_vm_limit", help, self.near_limit.clone());
+        let help = "Workers of this host's proxy from before a reload, which still have clients";
+        registry.register("proxy_old_workers", help, self.old_proxy_workers.clone());
+        let help = "Names that an app has listed, and that the proxies serve";
+        registry.register("app_listed_domains", help, self.listed_domains.clone());
     }
 
     pub(crate) fn record(&self, state: &ClusterState, me: NodeId, is_alive: impl Fn(NodeId) -> bool) {
@@ -86,6 +92,9 @@ impl ClusterMetrics {
         self.split_mnesia.clear();
         self.proxy_down.clear();
         self.near_limit.clear();
+        let proxy = gossip.members.get(&me).and_then(|own| own.facts.proxy.as_ref());
+        self.old_proxy_workers
+            .set(proxy.and_then(|proxy| proxy.old_workers.try_into().ok()).unwrap_or_default());
         let is_drained = state.present(me).is_ok_and(|node| node.drain.is_some());
         for name in state.apps.keys() {
             let labels = vec![("app", name.to_string())];
@@ -105,7 +114,12 @@ impl ClusterMetrics {
     fn record_domains(&self, state: &ClusterState) {
         self.site_expiry.clear();
         self.site_failures.clear();
+        self.listed_domains.clear();
         for (name, app) in &state.apps {
+            if !app.listed.is_unused() {
+                let names = app.listed.names.len().try_into().unwrap_or(i64::MAX);
+                self.listed_domains.get_or_create(&vec![("app", name.to_string())]).set(names);
+            }
             for domain in https::domains_of(app, wall()) {
                 let mut labels = vec![("app", name.to_string()), ("domain", domain.name.to_owned())];
                 self.site_failures.get_or_create(&labels).set(domain.failures().into());

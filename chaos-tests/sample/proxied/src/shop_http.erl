@@ -106,8 +106,16 @@ page(<<"/">>) ->
     %% During a hot upgrade, the application's version and its directory do not change at the same moment.
     {match, [Version]} = re:run(Manifest, "\"release\": \"([^\"]+)\"", [{capture, all_but_first, binary}]),
     {200, ["<!doctype html><link rel=\"stylesheet\" href=\"/", Path, "\" title=\"", Version, "\">\n"]};
-page(_Path) ->
-    {404, "not found\n"}.
+page(<<"/internal/domains">>) ->
+    case file:read_file(shop_app:data("domains.json")) of
+        {ok, List} -> {200, List};
+        {error, _} -> {500, "no list\n"}
+    end;
+page(Path) ->
+    case os:getenv("NAME") of
+        false -> {404, "not found\n"};
+        Name -> {200, [Name, " ", Path]}
+    end.
 
 %% The body's length and CRC-32.
 checksum(Request, Length, Crc) ->

@@ -298,6 +298,9 @@ async fn play(
         Scene::Https { full } => report.extend(
             Box::pin(proxy::https::play(hosts, &Samples::proxied().await?, *full, Show::Stdout)).await?,
         ),
+        Scene::Domains { full } => report.extend(
+            Box::pin(proxy::domains::play(hosts, &Samples::proxied().await?, *full, Show::Stdout)).await?,
+        ),
         Scene::Realistic => {
             let samples = Samples::proxied().await?;
             let scene = proxy::realistic::play(hosts, arguments.host_suite()?, &samples, Show::Stdout);

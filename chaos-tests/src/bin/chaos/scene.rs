@@ -121,6 +121,12 @@ pub(crate) enum Scene {
         #[arg(long)]
         full: bool,
     },
+    /// Serve five apps at every host, with paths, listed domains and a wildcard; on three hosts
+    Domains {
+        /// Also certify 5,000 names, measure the idle daemons, restore a backup and join a host
+        #[arg(long)]
+        full: bool,
+    },
     /// Check Debian 13, latency, a slow uplink, ufw, curl and Chromium, and deploy with all of them; on three hosts
     Realistic,
     /// Visit a site with curl and Chromium over a slow link: crashes, uploads, names, logs and ports; on one host
@@ -169,6 +175,13 @@ impl Scene {
     /// These leave a cluster whose ports 80 and 443 belong to the proxy.
     pub(crate) const fn uses_proxied_app(&self) -> bool {
         self.can_follow()
-            || matches!(self, Self::Idle { .. } | Self::Realistic | Self::Sites | Self::Failover { .. })
+            || matches!(
+                self,
+                Self::Idle { .. }
+                    | Self::Realistic
+                    | Self::Sites
+                    | Self::Domains { .. }
+                    | Self::Failover { .. }
+            )
     }
 }

@@ -53,6 +53,8 @@ const REFUSED: &[(&str, &str)] = &[
         "proxy.default_certificate",
         "proxy = { ports = [4000], domains = ['a.example'], default_certificate = true }",
     ),
+    ("only an admin", "proxy = { ports = [4000], domains = ['a.example'], domains_from = '/domains' }"),
+    ("only an admin", "proxy = { ports = [4000], domains = ['a.example'], paths = ['/blog'] }"),
     ("proxy.request_log", "proxy = { ports = [4000], request_log = true }"),
     ("proxy.failover", "proxy = { ports = [4000], failover = true }"),
     ("proxy.allow", "proxy = { ports = [4000], allow = ['10.0.0.0/8'] }"),

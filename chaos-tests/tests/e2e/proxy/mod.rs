@@ -1,5 +1,6 @@
 //! Apps behind a real HAProxy that the daemon starts itself.
 
+mod any_host;
 mod failed_deploys;
 mod private;
 mod shop;

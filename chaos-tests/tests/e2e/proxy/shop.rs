@@ -1,4 +1,4 @@
-//! The sample app behind the proxy of a single node, with `shop_http.erl` as its web server.
+//! The sample app behind the proxy, with `shop_http.erl` as its web server.
 
 use crate::support::{TestCluster, quick};
 use chaos_tests::cluster::{APP, ProxyConfig, SpecConfig};
@@ -35,7 +35,12 @@ pub(super) struct Shop {
 impl Shop {
     /// Runs 0.1.0, with these lines of `[proxy]`. A hold after a crash lasts about 15 seconds.
     pub(super) async fn installed(lines: &'static str) -> Self {
-        let mut test = TestCluster::prepared(1).await;
+        Self::on_hosts(1, lines).await
+    }
+
+    /// Like [`Self::installed`]. Clients use the proxy of the first host.
+    pub(super) async fn on_hosts(hosts: u8, lines: &'static str) -> Self {
+        let mut test = TestCluster::prepared(hosts).await;
         let points = FailPoints::new(&test.path().join("points")).unwrap();
         let (name, value) = points.variable();
         test.cluster.set_environment(&name, &value);
@@ -117,9 +122,14 @@ impl Shop {
         LoadClient::start_even(&self.test.cluster.apps(), &log, Connections::KeptAlive).unwrap()
     }
 
-    pub(super) fn clients(&self) -> Clients {
+    /// Sends orders until it is told to stop. The task returns their bodies.
+    pub(super) fn posts(&self) -> (watch::Sender<bool>, JoinHandle<String>) {
         let (stop, stopped) = watch::channel(false);
-        let posts = tokio::spawn(order(self.proxy.clone(), stopped));
+        (stop, tokio::spawn(order(self.proxy.clone(), stopped)))
+    }
+
+    pub(super) fn clients(&self) -> Clients {
+        let (stop, posts) = self.posts();
         Clients { gets: self.load(), posts, stop, orders: self.test.path().join("orders") }
     }
 }

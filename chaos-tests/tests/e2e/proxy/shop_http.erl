@@ -74,6 +74,8 @@ respond(_Behaviour, <<"/headers">>, Headers, _Body) ->
     {200, [[Name, ": ", Value, "\n"] || {Name, Value} <- Headers]};
 respond(_Behaviour, <<"/broken", _/binary>>, _Headers, _Body) ->
     {500, "broken"};
+respond(_Behaviour, <<"/domains">>, _Headers, _Body) ->
+    case file:read_file(path("domains")) of {ok, List} -> {200, List}; {error, enoent} -> {200, "[]"} end;
 respond(_Behaviour, <<"/orders">>, _Headers, Body) ->
     append("orders", Body),
     {200, "ordered"};

@@ -76,6 +76,12 @@ pub(crate) fn https(job: &mut Job<'_>) -> anyhow::Result<()> {
     play(job, "3 idle then https --full")
 }
 
+/// Debian 12 has HAProxy 2.6, and Debian 13 has 3.0.
+pub(crate) fn domains(job: &mut Job<'_>) -> anyhow::Result<()> {
+    let full = if job.is_whole() { "3 domains --full" } else { "3 domains" };
+    chaos::each(job, [full, "3 --debian 13 domains"], play)
+}
+
 pub(crate) fn faults(job: &mut Job<'_>) -> anyhow::Result<()> {
     let cells = if job.is_whole() { "" } else { "--cells 6" };
     play(job, &format!("5 chaos {cells} --seed {}", job.seed))

@@ -24,7 +24,7 @@ pub(crate) enum Command {
     },
     /// Serve your own certificate
     ///
-    /// Use this for a wildcard, or for a CDN's origin certificate. It replaces the previous one without a restart, and
+    /// Use this for a CDN's origin certificate, or one from another CA. It replaces the previous one without a restart, and
     /// takes the place of automatic certificates for the domains that it covers. relupd does not renew it.
     #[command(
         after_long_help = "Example:\n  relupctl app certificate set shop --certificate chain.pem --key key.pem"

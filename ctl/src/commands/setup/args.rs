@@ -37,6 +37,12 @@ pub(crate) struct SetupArgs {
     /// Open the ports that setup has closed for the app, and leave them open from now on
     #[arg(long, conflicts_with = "close_ports")]
     pub(super) open_ports: bool,
+    /// Have the named hosts serve every app's visitors, even if they run no app behind the proxy
+    #[arg(long, requires = "hosts")]
+    pub(super) proxy: bool,
+    /// Stop the proxy of the named hosts, so that they serve no visitors and get no more keys of sites
+    #[arg(long, requires = "hosts", conflicts_with = "proxy")]
+    pub(super) no_proxy: bool,
     /// Role of your identity, if setup creates one [default: admin]
     #[arg(long, value_enum)]
     pub(super) role: Option<RoleArg>,

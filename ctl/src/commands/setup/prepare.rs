@@ -55,6 +55,7 @@ pub(super) async fn prepare(
         network: args.network,
         spec,
         ports,
+        proxy: (args.proxy || args.no_proxy).then_some(args.proxy),
         // A restore has already removed those nodes.
         lost: if args.restore.is_some() { &[] } else { &args.lost },
         removed_app: args.remove_app.as_ref().map(AppName::as_str),

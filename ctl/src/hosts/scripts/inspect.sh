@@ -58,6 +58,7 @@ fact app-setup cat "/etc/relupd/apps/$1.setup"
 fact app-low-ports ls "/etc/systemd/system/relupd-run@$1.service.d/20-listen.conf"
 fact listeners listeners
 fact proxy-runs proxy_runs
+fact proxy-enrolled ls /var/lib/relupd-proxy/serves-every-app
 fact closed-ports grep -r --include='*.nft' '' /etc/relupd/ports
 fact ports-table /usr/sbin/nft list set inet relupd_ports closed
 # shellcheck disable=SC2016 # dpkg expands these

@@ -289,6 +289,14 @@ impl Work {
                 shell.run(proxy::START_SCRIPT, &[], &[]).await.context("cannot set up the proxy")?;
                 self.report(node, "started the proxy");
             }
+            Step::EnrollProxy => {
+                shell.run(proxy::ENROLL_SCRIPT, &["yes"], &[]).await.context("cannot set up the proxy")?;
+                self.report(node, "serves every app");
+            }
+            Step::StopProxy => {
+                shell.run(proxy::ENROLL_SCRIPT, &["no"], &[]).await.context("cannot stop the proxy")?;
+                self.report(node, "stopped the proxy");
+            }
             Step::PrepareBuilds => {
                 shell.run(builder::SCRIPT, &[], &[]).await.context("cannot make it the builder")?;
                 self.report(node, "prepared the user for builds");

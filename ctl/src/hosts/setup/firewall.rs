@@ -39,11 +39,15 @@ pub(crate) fn needed(
 ) -> BTreeSet<Port> {
     let daemon = to.address.port();
     let mut ports = BTreeSet::from([Port::tcp(daemon), Port { number: daemon, protocol: "udp" }]);
-    for spec in apps.iter().filter(|spec| from.runs(spec) && to.runs(spec)) {
-        if spec.has_failover() {
+    for spec in apps.iter().filter(|spec| to.runs(spec)) {
+        let forwards = match from.runs(spec) {
+            true => spec.has_failover(),
+            false => spec.is_behind_proxy() && from.serves_every_app(apps),
+        };
+        if forwards {
             ports.extend(peer_ports(to.address).map(Port::tcp));
         }
-        if spec.distribution.mode.has_tls() {
+        if from.runs(spec) && spec.distribution.mode.has_tls() {
             let is_free = |port: &u16| assigned.values().all(|taken| taken.abs_diff(*port) > 1);
             let known = spec.distribution.port.or(assigned.get(spec.name.as_str()).copied());
             let first =

@@ -75,6 +75,14 @@ impl Node {
         self.steps.contains(&Step::Join)
     }
 
+    /// Whether its proxy serves every app, once the plan has been carried out.
+    pub(crate) fn serves_every_app(&self, apps: &[AppSpec]) -> bool {
+        let is_enrolled = self.facts.is_proxy_enrolled && !self.steps.contains(&Step::StopProxy);
+        is_enrolled
+            || self.steps.contains(&Step::EnrollProxy)
+            || apps.iter().any(|spec| spec.is_behind_proxy() && self.runs(spec))
+    }
+
     /// Whether it takes the place of the node with this ID.
     pub(crate) fn replaces(&self, node: &str) -> bool {
         self.steps.iter().any(|step| matches!(step, Step::RemoveNode { id, .. } if id == node))

@@ -135,7 +135,8 @@ pub(crate) fn make(
     let others = Vec::from_iter(others);
     notes.extend(add_other_apps(&mut nodes, &others));
     for node in &mut nodes {
-        add_proxy(node, request.spec, &others);
+        let wanted = request.proxy.filter(|_| request.named.contains(&node.host));
+        add_proxy(node, request.spec, &others, wanted)?;
         if let Some(spec) = request.spec.filter(|spec| selects(spec, &node.labels)) {
             node.require_packages(spec.packages.clone());
         }
@@ -365,8 +366,14 @@ fn add_other_apps(nodes: &mut [Node], apps: &[&AppSpec]) -> Vec<Message> {
     notes
 }
 
-/// Plans to start the proxy, which a node needs if any app with `[proxy]` selects it. `own` is the project's spec.
-fn add_proxy(node: &mut Node, own: Option<&AppSpec>, others: &[&AppSpec]) {
+/// Plans to start the proxy, which a node needs if any app with `[proxy]` selects it. `own` is the project's spec, and
+/// `wanted` is what the user has asked for on this host.
+fn add_proxy(
+    node: &mut Node,
+    own: Option<&AppSpec>,
+    others: &[&AppSpec],
+    wanted: Option<bool>,
+) -> anyhow::Result<()> {
     let adopted = node.facts.app.setup.as_ref().map(|setup| setup.unit.as_str());
     let apps = own.map(|spec| (spec, adopted)).into_iter().chain(others.iter().map(|spec| (*spec, None)));
     let units: Vec<String> = apps
@@ -379,12 +386,22 @@ fn add_proxy(node: &mut Node, own: Option<&AppSpec>, others: &[&AppSpec]) {
             proxy::units_of(spec.name.as_str(), adopted.or(named))
         })
         .collect();
-    if !units.is_empty() {
+    if wanted == Some(false) {
+        ensure!(
+            units.is_empty(),
+            "{} needs its proxy, because an app with `[proxy]` selects it", node.host;
+            hint: "first move that app away: change the host's labels with `relupctl node label`, and deploy"
+        );
+        node.steps.extend((node.facts.proxy_runs || node.facts.is_proxy_enrolled).then_some(Step::StopProxy));
+    } else if wanted.is_some() || !units.is_empty() {
         node.proxy_conflict = proxy::conflict(&node.facts.port_holders, &units);
-        if node.proxy_conflict.is_none() && !node.facts.proxy_runs {
-            node.steps.insert(Step::StartProxy);
+        if node.proxy_conflict.is_none() {
+            node.steps.extend((!node.facts.proxy_runs).then_some(Step::StartProxy));
+            node.steps
+                .extend((wanted.is_some() && !node.facts.is_proxy_enrolled).then_some(Step::EnrollProxy));
         }
     }
+    Ok(())
 }
 
 /// Plans which ports to close. Those of a private site are closed wherever it is prepared, because a label can bring it there.
@@ -704,6 +721,24 @@ mod tests {
             [nothing, starts, nothing, held]
         );
         assert_eq!(steps("", "proxy.ports = [4000]"), [starts, starts, nothing, held]);
+    }
+
+    #[test]
+    fn a_named_host_can_start_or_stop_serving_every_app_unless_an_app_needs_its_proxy() {
+        let steps = |spec: &str, proxy, is_enrolled| {
+            let mut member = host(1, "A");
+            (member.1.proxy_runs, member.1.is_proxy_enrolled) = (is_enrolled, is_enrolled);
+            let (spec, named) = (project(spec).select(None).unwrap().spec, naming("h1"));
+            let request = Request { named: &named, spec: Some(&spec), proxy, ..Request::default() };
+            let mut steps = make(&request, vec![member], &mut Vec::new()).ok()?.nodes.remove(0).steps;
+            steps.retain(|step| matches!(step, Step::StartProxy | Step::EnrollProxy | Step::StopProxy));
+            Some(Vec::from_iter(steps))
+        };
+        assert_eq!(steps("", Some(true), false).unwrap(), [Step::StartProxy, Step::EnrollProxy]);
+        assert_eq!(steps("", Some(true), true).unwrap(), []);
+        assert_eq!(steps("", None, true).unwrap(), []);
+        assert_eq!(steps("", Some(false), true).unwrap(), [Step::StopProxy]);
+        assert_eq!(steps("proxy.ports = [4000]", Some(false), true), None);
     }
 
     #[test]

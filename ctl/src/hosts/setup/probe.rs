@@ -154,8 +154,10 @@ fn arguments<'a>(mode: &'a str, words: &'a [String]) -> Vec<&'a str> {
 
 /// A refused connection has passed the firewall. Behind a load balancer, a host need not accept visitors at all.
 async fn blocked_web_ports(plan: &Plan, node: &Node) -> BTreeSet<Port> {
-    let mut proxies = plan.apps.iter().filter(|spec| node.runs(spec)).filter_map(|spec| spec.proxy.as_ref());
-    let is_public = proxies.any(|proxy| proxy.trusted.is_empty())
+    let mut proxies =
+        plan.apps.iter().filter_map(|spec| spec.proxy.as_deref()).filter(|proxy| proxy.paths.is_empty());
+    let is_public = node.serves_every_app(&plan.apps)
+        && proxies.any(|proxy| proxy.trusted.is_empty())
         && proxy::own_address(&node.facts.configuration).is_none();
     // Many home networks have no IPv6.
     let Some(address) = node.public_addresses.iter().find(|address| is_public && address.is_ipv4()) else {

@@ -15,6 +15,8 @@ pub(crate) struct Request<'a> {
     pub(crate) network: Option<IpNet>,
     pub(crate) spec: Option<&'a AppSpec>,
     pub(crate) ports: Option<PortsFlag>,
+    /// Whether the named hosts are to serve every app, or to run no proxy. `None` leaves that to their apps.
+    pub(crate) proxy: Option<bool>,
     /// The nodes that the new hosts replace.
     pub(crate) lost: &'a [String],
     /// The app whose units and firewall rules are to be removed.

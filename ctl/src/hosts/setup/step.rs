@@ -42,6 +42,10 @@ pub(crate) enum Step {
         app: String,
     },
     StartProxy,
+    /// Has the proxy serve every app, which it otherwise does from its first own app on.
+    EnrollProxy,
+    /// Stops and disables the proxy of a host that runs no app behind it.
+    StopProxy,
     /// Prepares the user for builds. This comes before the packages, because it keeps Erlang's from starting a service.
     PrepareBuilds,
     /// Installs the system packages that the host lacks.
@@ -95,6 +99,8 @@ impl Step {
             Self::UpdateTunnel { .. } => Stage::Access,
             Self::RemoveApp { .. }
             | Self::StartProxy
+            | Self::EnrollProxy
+            | Self::StopProxy
             | Self::PrepareBuilds
             | Self::AddPackages(_)
             | Self::ChangePorts(_)
@@ -117,6 +123,8 @@ impl Step {
             Self::Join => one(Topic::Membership, "join"),
             Self::Forward { .. } | Self::UpdateTunnel { .. } => one(Topic::Access, "update ssh access"),
             Self::StartProxy => one(Topic::System, "start proxy"),
+            Self::EnrollProxy => one(Topic::System, "serve every app"),
+            Self::StopProxy => one(Topic::System, "stop proxy"),
             Self::PrepareBuilds => one(Topic::System, "prepare builds"),
             Self::AddPackages(packages) => {
                 one(Topic::System, &format!("add {}", human::count(packages.len(), "package")))
@@ -148,6 +156,8 @@ impl Step {
             Self::RemoveNode { name, .. } => json.removes_node = Some(name),
             Self::RemoveApp { app } => json.removes_app = Some(app),
             Self::StartProxy => json.starts_proxy = true,
+            Self::EnrollProxy => json.enrolls_proxy = true,
+            Self::StopProxy => json.stops_proxy = true,
             Self::PrepareBuilds => json.prepares_builds = true,
             Self::AddPackages(packages) => json.packages.clone_from(packages),
             Self::ChangePorts(apps) => json.closed_ports.clone_from(apps),
@@ -169,6 +179,8 @@ struct JsonFields<'a> {
     app_setup: Option<&'a [String]>,
     other_app_setups: BTreeMap<&'a str, &'a [String]>,
     starts_proxy: bool,
+    enrolls_proxy: bool,
+    stops_proxy: bool,
     closed_ports: ClosedPorts,
     packages: BTreeSet<String>,
     prepares_builds: bool,

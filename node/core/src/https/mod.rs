@@ -41,6 +41,8 @@ pub fn domains<'a>(https: &'a Https, proxy: &'a Proxy, now: Timestamp) -> Vec<Do
     let own = https.own.as_deref();
     let names = match (own, &proxy.https) {
         (None, None) => return Vec::new(),
+        // The certificates belong to the apps that have the rest of its domains.
+        _ if !proxy.paths.is_empty() => return Vec::new(),
         (Some(own), _) if proxy.domains.is_empty() => Vec::from_iter(&own.chain.names),
         _ => Vec::from_iter(proxy.names()),
     };
@@ -48,7 +50,8 @@ pub fn domains<'a>(https: &'a Https, proxy: &'a Proxy, now: Timestamp) -> Vec<Do
         let own = own.filter(|own| own.chain.covers(name));
         let is_needed = own.is_none_or(|own| schedule::is_expiring(&own.chain, now));
         // The HTTP challenge cannot prove a wildcard.
-        let acme = if is_needed && !is_wildcard(name) { proxy.https.as_ref() } else { None };
+        let can_prove = |acme: &&Acme| !is_wildcard(name) || !acme.dns_command.is_empty();
+        let acme = proxy.https.as_ref().filter(|acme| is_needed && can_prove(acme));
         let issued = acme.and_then(|_| https.issued.get(name)).map(AsRef::as_ref);
         let request =
             acme.and_then(|acme| https.requests.get(name).filter(|open| open.directory == acme.directory));

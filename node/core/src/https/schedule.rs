@@ -27,7 +27,13 @@ fn lifetime(chain: &Chain) -> SignedDuration {
 /// Whether a certificate should have been replaced by now. Tools that renew 30 days ahead stay clear of this.
 #[must_use]
 pub fn is_expiring(chain: &Chain, now: Timestamp) -> bool {
-    chain.not_after.duration_since(now) < (lifetime(chain) / 4).min(DAY * 21)
+    is_expiring_between(chain.not_before, chain.not_after, now)
+}
+
+/// [`is_expiring`] for a certificate with this period of validity.
+#[must_use]
+pub fn is_expiring_between(not_before: Timestamp, not_after: Timestamp, now: Timestamp) -> bool {
+    not_after.duration_since(now) < (not_after.duration_since(not_before) / 4).min(DAY * 21)
 }
 
 /// With a third of the lifetime left, or half of a short one, as Let's Encrypt recommends.
@@ -42,15 +48,19 @@ fn bounded(wanted: Timestamp, chain: &Chain, issued_at: Timestamp) -> Timestamp 
     wanted.min(chain.not_after - lifetime(chain) / 10).max(issued_at + (lifetime(chain) / 20).min(HOUR))
 }
 
+/// The time in the CA's window at which to renew. The choice is random, but stays the same for as long as the window does.
+#[must_use]
+pub fn within(window: &Range<Timestamp>, chain: &Chain, issued_at: Timestamp) -> Timestamp {
+    let share = f64::from(Digest::of(chain.pem.as_bytes()).as_bytes()[0]) / 256.0;
+    bounded(window.start + window.end.duration_since(window.start).mul_f64(share), chain, issued_at)
+}
+
 #[must_use]
 pub fn advised(issued: &Issued, advice: &Advice, now: Timestamp) -> Renewal {
     let (chain, at) = (&issued.certificate.chain, issued.renewal.at);
     match advice {
         Advice::Window { window, ask_again } if !window.is_empty() => {
-            // The choice is random, but stays the same for as long as the window does.
-            let share = f64::from(Digest::of(chain.pem.as_bytes()).as_bytes()[0]) / 256.0;
-            let chosen = window.start + window.end.duration_since(window.start).mul_f64(share);
-            Renewal { at: bounded(chosen, chain, issued.at), ask_at: now + (*ask_again).clamp(MINUTE, DAY) }
+            Renewal { at: within(window, chain, issued.at), ask_at: now + (*ask_again).clamp(MINUTE, DAY) }
         }
         Advice::NotOffered => Renewal { at, ask_at: now + DAY },
         Advice::Window { .. } => Renewal { at, ask_at: now + HOUR * 6 },

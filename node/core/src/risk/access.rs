@@ -55,7 +55,14 @@ pub fn dropped_domains(before: Option<&Proxy>, after: &AppSpec) -> Vec<String> {
     let stays = |name: &String| {
         after.proxy.as_ref().is_some_and(|proxy| proxy.serves(name) || proxy.names().any(|kept| kept == name))
     };
-    before.iter().flat_map(|proxy| proxy.names()).filter(|name| !stays(name)).cloned().collect()
+    let Some(before) = before else { return Vec::new() };
+    let mut dropped = Vec::from_iter(before.names().filter(|name| !stays(name)).cloned());
+    if let Some(path) = &before.domains_from
+        && after.proxy.as_ref().is_none_or(|proxy| proxy.domains_from.is_none())
+    {
+        dropped.push(format!("the names listed at {path}"));
+    }
+    dropped
 }
 
 #[cfg(test)]

@@ -53,7 +53,9 @@ impl LostEntry {
     /// Whether it is a name that visitors use.
     #[must_use]
     pub fn is_domain(&self) -> bool {
-        ["proxy.domains ", "proxy.redirects.", "proxy.services."].iter().any(|key| self.name.starts_with(key))
+        ["proxy.domains ", "proxy.domains_from", "proxy.paths ", "proxy.redirects.", "proxy.services."]
+            .iter()
+            .any(|key| self.name.starts_with(key))
     }
 }
 

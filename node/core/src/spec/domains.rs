@@ -52,6 +52,14 @@ fn full_name(text: &str) -> Result<String, Message> {
     name(text)
 }
 
+/// Reads an entry of the list at `domains_from`. The error is the reason, which is shown next to the entry.
+pub fn listed_name(entry: &str) -> Result<String, &'static str> {
+    if entry.contains('*') {
+        return Err("it is a wildcard, which only the spec's `domains` can have");
+    }
+    name(entry.trim()).ok().filter(|name| name.contains('.')).ok_or("it is not a full domain name")
+}
+
 pub(super) fn name_or_wildcard(text: &str) -> Result<String, Message> {
     if !text.contains('*') {
         return name(text);

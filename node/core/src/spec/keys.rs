@@ -3,7 +3,8 @@
 use super::app::{AppSpec, DriverKind, HealthCheck, Probe, ServiceKind};
 use super::distribution::Distribution;
 use super::gates::Signal;
-use super::listen::{Acme, Listen};
+use super::https::Acme;
+use super::listen::Listen;
 use super::min_healthy::MinHealthy;
 use super::programs::{Hooks, Task};
 use super::upgrade::{AfterLoad, Orphan};
@@ -173,6 +174,14 @@ pub(super) const KEYS: &[Key] = &[
     key("proxy.https.directory", Forbidden, |spec| plain(https(spec)?.directory.as_str())),
     key("proxy.https.profile", Forbidden, |spec| plain(https(spec)?.profile.as_deref()?))
         .since(Format::OF_0_7),
+    key("proxy.https.dns_command", Forbidden, |spec| list(https(spec)?.dns_command.clone()))
+        .since(Format::OF_0_7),
+    key("proxy.https.dns_secrets", Forbidden, |spec| list(https(spec)?.dns_secrets.clone()))
+        .since(Format::OF_0_7),
+    key("proxy.https.order_limit", Forbidden, |spec| plain(https(spec)?.order_limit?)).since(Format::OF_0_7),
+    key("proxy.domains_from", Forbidden, |spec| plain(spec.proxy.as_ref()?.domains_from.as_deref()?))
+        .since(Format::OF_0_7),
+    key("proxy.paths", Forbidden, |spec| list(spec.proxy.as_ref()?.paths.clone())).since(Format::OF_0_7),
     key("proxy.redirects", Forbidden, |spec| table(spec.proxy.as_ref()?.redirects.clone())),
     key("proxy.services", Forbidden, |spec| {
         let services = &spec.proxy.as_ref()?.services;

@@ -1,6 +1,7 @@
 //! `[listen]`, which routes clients to an app's serving instance, and `upgrade.restart`, which depends on it.
 
 use super::check;
+use super::https::Acme;
 use super::template::check_text;
 use crate::slots::Slot;
 use crate::toml_reader::{NOT_NEGATIVE, Section};
@@ -78,6 +79,12 @@ pub struct Proxy {
     /// The name of the secret that holds the site's password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password_secret: Option<String>,
+    /// The path at which the app lists further names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub domains_from: Option<String>,
+    /// Unless this is empty, the app gets only these prefixes of its domains, and other apps get the rest.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub paths: BTreeSet<String>,
 }
 
 impl Proxy {
@@ -92,14 +99,14 @@ impl Proxy {
         self.domains.iter().chain(self.redirects.keys()).chain(self.services.keys())
     }
 
-    /// Whether the app itself responds at this name. As in a certificate, a wildcard stands for exactly one label.
+    /// Whether the app itself responds at this name.
     #[must_use]
     pub fn serves(&self, name: &str) -> bool {
         if self.redirects.contains_key(name) || self.services.contains_key(name) {
             return false;
         }
-        let wildcard = name.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-        self.domains.contains(name) || wildcard.is_some_and(|wildcard| self.domains.contains(&wildcard))
+        self.domains.contains(name)
+            || wildcard_of(name).is_some_and(|wildcard| self.domains.contains(&wildcard))
     }
 
     /// The domain to show in a URL.
@@ -115,13 +122,10 @@ pub fn is_wildcard(domain: &str) -> bool {
     domain.starts_with("*.")
 }
 
-/// A CA whose terms the operator has accepted.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Acme {
-    pub directory: String,
-    /// The kind of certificate to order, by the CA's name for it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub profile: Option<String>,
+/// The wildcard that would cover this name. As in a certificate, it stands for exactly one label.
+#[must_use]
+pub fn wildcard_of(name: &str) -> Option<String> {
+    name.split_once('.').map(|(_, parent)| format!("*.{parent}"))
 }
 
 /// The settings of `restart = "overlap"`.

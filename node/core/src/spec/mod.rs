@@ -8,6 +8,7 @@ mod domains;
 mod entries;
 mod formats;
 pub(crate) mod gates;
+mod https;
 mod keys;
 mod listen;
 mod memory;
@@ -25,6 +26,7 @@ mod setup;
 pub(crate) mod template;
 pub(crate) mod transition;
 mod upgrade;
+mod url_paths;
 mod window;
 mod write;
 
@@ -32,11 +34,13 @@ pub use check::{
     InvalidSecret, check_package, check_secret, check_secret_name, check_variable_size, is_https,
 };
 pub use distribution::{Distribution, DistributionMode, MODE_VARIABLE};
+pub use domains::listed_name;
 pub use gates::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
+pub use https::Acme;
 pub use keys::limited_key_may_change;
 pub use listen::{
-    Acme, LISTEN_VARIABLE, Listen, ListenBy, Listening, Overlap, Proxy, SOCKET_DESCRIPTOR, SOCKET_VARIABLE,
-    is_wildcard,
+    LISTEN_VARIABLE, Listen, ListenBy, Listening, Overlap, Proxy, SOCKET_DESCRIPTOR, SOCKET_VARIABLE,
+    is_wildcard, wildcard_of,
 };
 pub use memory::{MemoryMax, SMALLEST_MEMORY_LIMIT};
 pub use min_healthy::MinHealthy;

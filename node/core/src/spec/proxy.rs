@@ -5,21 +5,20 @@
 
 use super::app::{HealthPolicy, Probe};
 use super::domains::{self, check_count};
-use super::listen::{Acme, Listen, ListenBy, Proxy, names_port};
+use super::https::https;
+use super::listen::{Listen, ListenBy, Proxy, names_port};
 use super::template::only_secret;
+use super::url_paths;
 use crate::ids::{AppName, Digest};
 use crate::toml_reader::Section;
 use crate::{Message, message};
 use ipnet::IpNet;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
-use url::Url;
 
 /// Default ports are taken from here. They are below the range that Linux uses for outgoing connections.
 const FIRST_DEFAULT_PORT: u16 = 20_000;
 const DEFAULT_PAIRS: u16 = 6_000;
-
-const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
 /// Reads `[proxy]`. The app's address follows from its environment and its health checks, unless `ports` is set.
 pub(super) fn proxy(
@@ -35,6 +34,7 @@ pub(super) fn proxy(
     }
     let domains = section.strings("domains").unwrap_or_default();
     let trusted = section.strings("trusted").unwrap_or_default();
+    let paths = section.strings("paths").unwrap_or_default();
     let proxy = Proxy {
         domains: entries(&section, "domains", &domains, domains::name_or_wildcard),
         trusted: entries(&section, "trusted", &trusted, trusted_network),
@@ -46,7 +46,10 @@ pub(super) fn proxy(
         failover: section.boolean("failover").unwrap_or_default(),
         allow: allow(&mut section),
         password_secret: password_secret(&mut section),
+        domains_from: url_paths::domains_from(&mut section),
+        paths: entries(&section, "paths", &paths, url_paths::path),
     };
+    url_paths::check(&section, &proxy);
     domains::check(&section, &proxy);
     if proxy.https.is_some() && domains.is_empty() {
         section.reject(
@@ -74,41 +77,6 @@ pub(super) fn proxy(
     section.finish();
     let address = format!("{}:{}", app_host(checked.map(|(host, _)| host)), ports[0]);
     Some((proxy, Listen { address, by: ListenBy::Proxy, ports }))
-}
-
-fn https(proxy: &mut Section<'_, '_>) -> Option<Acme> {
-    const TERMS: &str =
-        "to agree to the terms of the CA; those of Let's Encrypt are at https://letsencrypt.org/repository/";
-    if proxy.has("https") && !proxy.has_table("https") {
-        proxy.refuse("https", format_args!("write `https = {{ accept_terms = true }}` {TERMS}"));
-        return None;
-    }
-    let is_present = proxy.has("https");
-    let mut section = proxy.section("https");
-    if section.boolean("accept_terms") != Some(true) && is_present {
-        section.reject("accept_terms", format_args!("add `accept_terms = true` {TERMS}"));
-    }
-    let directory = section.string("directory").unwrap_or_else(|| LETS_ENCRYPT.to_owned());
-    let is_usable =
-        |url: &Url| url.scheme() == "https" && url.username().is_empty() && url.password().is_none();
-    let url = Url::parse(&directory).ok().filter(is_usable);
-    if url.is_none() {
-        section.reject(
-            "directory",
-            format_args!("expected an https URL without credentials, e.g. {LETS_ENCRYPT:?}"),
-        );
-    }
-    let profile = section.string("profile");
-    let is_name =
-        |name: &str| (1..=64).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic());
-    if profile.as_deref().is_some_and(|name| !is_name(name)) {
-        section.reject(
-            "profile",
-            format_args!("expected the name of one of the CA's profiles, e.g. \"tlsserver\""),
-        );
-    }
-    section.finish();
-    if is_present { url.map(|url| Acme { directory: url.into(), profile }) } else { None }
 }
 
 fn entries(
@@ -215,7 +183,7 @@ mod tests {
         let with = |https: &str| spec(&format!("domains = ['shop.org']\nhttps = {https}"), BY_VARIABLE);
         let accepted = with("{ accept_terms = true }").unwrap();
         assert_eq!(parse(&to_toml(&accepted)).unwrap(), accepted);
-        assert_eq!(accepted.proxy.unwrap().https.unwrap().directory, super::LETS_ENCRYPT);
+        assert_eq!(accepted.proxy.unwrap().https.unwrap().directory, crate::spec::https::LETS_ENCRYPT);
         for (refused, expected) in [
             (with("true"), "accept_terms = true"),
             (with("{}"), "accept_terms = true"),

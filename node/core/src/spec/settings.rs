@@ -76,19 +76,28 @@ impl AppSpec {
         self.proxy.as_ref()?.password_secret.as_deref()
     }
 
-    /// The secrets that must be set for this spec: those of the environment, and the site's password.
-    #[must_use]
-    pub fn required_secrets(&self) -> BTreeSet<&str> {
-        self.used_secrets().into_keys().chain(self.password_secret()).collect()
+    /// The secrets of `proxy.https.dns_command`. Like the site's password, they are not settings.
+    pub fn dns_secrets(&self) -> impl Iterator<Item = &str> {
+        let acme = self.proxy.as_ref().and_then(|proxy| proxy.https.as_ref());
+        acme.into_iter().flat_map(|acme| &acme.dns_secrets).map(String::as_str)
     }
 
-    /// The variables that hold this secret, and `proxy.password` if it does.
+    /// The secrets that must be set for this spec: those of the environment, the site's password, and those for DNS.
+    #[must_use]
+    pub fn required_secrets(&self) -> BTreeSet<&str> {
+        self.used_secrets().into_keys().chain(self.password_secret()).chain(self.dns_secrets()).collect()
+    }
+
+    /// The variables that hold this secret, and the keys of `[proxy]` that name it.
     #[must_use]
     pub fn users_of_secret(&self, secret: &str) -> Vec<String> {
         let variables = self.environment.iter().filter(|(_, value)| secrets_in(value).contains(&secret));
         let mut users = Vec::from_iter(variables.map(|(name, _)| name.clone()));
         if self.password_secret() == Some(secret) {
             users.push("proxy.password".to_owned());
+        }
+        if self.dns_secrets().any(|name| name == secret) {
+            users.push("proxy.https.dns_secrets".to_owned());
         }
         users
     }

@@ -18,7 +18,11 @@ impl Proxy {
             protected.trusted.clone_from(&next.trusted);
         }
         // The password must not cross plain HTTP.
-        if next.password_secret.is_some() && self.https.is_none() && !self.domains.is_empty() {
+        if next.password_secret.is_some()
+            && self.https.is_none()
+            && !self.domains.is_empty()
+            && self.paths.is_empty()
+        {
             protected.https.clone_from(&next.https);
         }
         protected
@@ -29,8 +33,9 @@ impl Proxy {
     #[must_use]
     pub fn until_commit_of(&self, next: &Self) -> Self {
         let mut both = Self { failover: next.failover, ..self.clone() };
-        // An app without domains already gets every name that no other app claims.
-        if self.domains.is_empty() {
+        // An app without domains already gets every name that no other app claims. With `paths`, a domain has
+        // another meaning.
+        if self.domains.is_empty() || !self.paths.is_empty() || !next.paths.is_empty() {
             return both;
         }
         let is_new = |name: &String| !self.serves(name) && self.names().all(|known| known != name);
@@ -86,6 +91,7 @@ mod tests {
             (WWW, "domains = ['www.a.org']\nredirects = { 'a.org' = 'www.a.org' }", WWW),
             ("domains = ['*.a.org']", WWW, "domains = ['*.a.org', 'a.org']"),
             (WWW, "", WWW),
+            (WWW, "domains = ['b.org']\npaths = ['/blog']", WWW),
             ("", WWW, ""),
             (WWW, "domains = ['a.org']\nservices = { 'g.a.org' = '127.0.0.1:3000' }", WWW),
         ] {

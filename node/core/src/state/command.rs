@@ -23,6 +23,7 @@ use crate::state::app::failing::Failing;
 use crate::state::app::https::HttpsChange;
 use crate::state::app::incident::{Incident, VmSession};
 use crate::state::app::late_crash::RepeatedCrash;
+use crate::state::app::listed::DomainChange;
 use crate::state::app::site::SiteFailure;
 use crate::state::authority::rotation::KeyCommand;
 use crate::state::rollout::harm::Harm;
@@ -262,6 +263,10 @@ pub enum Command {
         app: AppName,
         change: Box<HttpsChange>,
     },
+    ChangeDomains {
+        app: AppName,
+        change: Box<DomainChange>,
+    },
     /// Stops the rollout from advancing until it is resumed.
     Pause {
         rollout: RolloutId,
@@ -351,6 +356,10 @@ pub enum Command {
         node: NodeId,
         certificate: Vec<u8>,
     },
+    SetRunsProxy {
+        node: NodeId,
+        runs_proxy: bool,
+    },
     /// Asks for the turn to replace an unhealthy instance. If it is granted, the instance's `replaced_at` changes.
     ClaimReplacement {
         node: NodeId,
@@ -427,6 +436,7 @@ impl Admission {
             drain: None,
             label_changes: LabelChanges::new(),
             proxy_authority: None,
+            runs_proxy: false,
             host: None,
         }
     }

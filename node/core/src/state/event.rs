@@ -87,6 +87,13 @@ pub enum EventDetail {
         on: bool,
     },
     Https(HttpsEvent),
+    /// New certificates of the app's listed names get a new key.
+    ListedKeyCreated,
+    /// Listed names are no longer served. `names` has the first few.
+    DomainsDropped {
+        names: Vec<String>,
+        count: u64,
+    },
     SiteFailing(Box<SiteFailure>),
     SiteRecovered {
         failing_since: Timestamp,

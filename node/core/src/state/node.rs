@@ -43,6 +43,9 @@ pub struct NodeRecord {
     /// The CA (DER) that signs the certificates of its proxy, and nothing else.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_authority: Option<Vec<u8>>,
+    /// Whether its proxy serves every app, also those that run elsewhere. It then gets the keys of all sites.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub runs_proxy: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<HostAddresses>,
 }

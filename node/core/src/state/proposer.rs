@@ -75,6 +75,7 @@ impl Command {
             | Self::ReportLateCrash { node, .. }
             | Self::ReportHarms { node, .. }
             | Self::SetProxyAuthority { node, .. }
+            | Self::SetRunsProxy { node, .. }
             | Self::ClaimReplacement { node, .. }
             | Self::ClaimStuckReplacement { node, .. }
             | Self::ReportGone { node, .. } => Source::Node(*node),
@@ -86,7 +87,9 @@ impl Command {
             | Self::UndrainNode { due: Some(_), .. }
             | Self::SealSecrets { .. } => Source::AnyDaemon,
             Self::ChangeHttps { change, .. } if change.is_by_operator() => Source::Person,
+            Self::ChangeDomains { change, .. } if change.is_by_operator() => Source::Person,
             Self::ChangeHttps { .. }
+            | Self::ChangeDomains { .. }
             | Self::Decide { .. }
             | Self::ReportDelivery { .. }
             | Self::SetSiteFailure { .. }

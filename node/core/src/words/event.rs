@@ -65,6 +65,11 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         EventDetail::Maintenance { on: true } => format!("maintenance of app {app} turned on"),
         EventDetail::Maintenance { on: false } => format!("maintenance of app {app} turned off"),
         EventDetail::Https(what) => https(what),
+        EventDetail::ListedKeyCreated => "key for the certificates of listed domains created".to_owned(),
+        EventDetail::DomainsDropped { names, count } => match count.saturating_sub(names.len() as u64) {
+            0 => format!("listed domains dropped: {}", names.join(", ")),
+            more => format!("listed domains dropped: {}, and {more} more", names.join(", ")),
+        },
         EventDetail::SiteFailing(failure) => super::site::failing(&app, failure, names),
         EventDetail::SiteRecovered { failing_since } => {
             format!(

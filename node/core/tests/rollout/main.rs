@@ -21,6 +21,7 @@ mod identities;
 mod labels;
 mod late_crashes;
 mod limits;
+mod listed;
 mod packages;
 mod placement;
 mod planning;

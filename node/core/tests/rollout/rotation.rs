@@ -73,7 +73,7 @@ fn an_urgent_rotation_admits_nobody_and_leaves_nodes_behind_only_with_a_quorum()
         assert_eq!(world.state.next_move(node(1), &voters(3), since + SignedDuration::from_mins(1)), next);
     }
     apply(&mut world, KeyCommand::Introduce(NewAuthority::default())).unwrap();
-    assert!(!world.state.keepers(&app(), &voters(3)).contains(&node(3)));
+    assert!(!world.state.keepers(&app(), "TOKEN", &voters(3)).contains(&node(3)));
 
     for _ in 0..4 {
         for number in [1, 2] {

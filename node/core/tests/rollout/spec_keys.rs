@@ -58,6 +58,13 @@ const KEYS: &[(&str, &str, &str, Effect)] = &[
         "proxy.services = { 'b.example' = '127.0.0.1:3000' }",
         Policy,
     ),
+    (
+        "proxy.domains_from",
+        "proxy.ports = [4000]\nproxy.domains = ['a.example']",
+        "proxy.domains_from = '/domains'",
+        Policy,
+    ),
+    ("proxy.paths", "proxy.ports = [4000]\nproxy.domains = ['a.example']", "proxy.paths = ['/blog']", Policy),
     ("proxy.default_certificate", "proxy.ports = [4000]", "proxy.default_certificate = true", Policy),
     ("proxy.failover", "proxy.ports = [4000]", "proxy.failover = true", Policy),
     ("health.restart_after", "", "health.restart_after = '60s'", Policy),

@@ -21,5 +21,5 @@ pub use service::{Gossip, GossipError};
 pub use settings::{GenerationError, GossipSettings, raise_generation};
 pub use view::{
     AppGossip, DiskSpace, Forwarding, GossipPeer, GossipView, HostLoad, Libraries, MnesiaGossip,
-    NodeAddresses, NodeFacts, PeerLiveness, StateGossip,
+    NodeAddresses, NodeFacts, PeerLiveness, ProxyGossip, StateGossip,
 };

@@ -20,6 +20,7 @@ const MEMORY: &str = "memory";
 const LOAD: &str = "load";
 const NEEDS_REBOOT: &str = "reboot";
 const FULLEST_DISK: &str = "disk.fullest";
+const PROXY: &str = "proxy";
 const RESTARTED_TASKS: &str = "tasks.restarted";
 
 /// The facts that a node publishes about itself.
@@ -39,6 +40,18 @@ pub struct NodeFacts {
     pub needs_reboot: bool,
     pub restarted_tasks: RestartedTasks,
     pub load: Option<HostLoad>,
+    /// `None` if its proxy serves nothing.
+    pub proxy: Option<ProxyGossip>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProxyGossip {
+    /// The workers from before a reload that still have clients.
+    pub old_workers: usize,
+    /// Why it does not work, on a host that has no app of its own behind it.
+    pub problem: Option<String>,
+    /// The hosts to which it cannot forward the requests of apps that it does not run.
+    pub unreachable: BTreeSet<NodeId>,
 }
 
 /// Rounded, so that it seldom changes on an idle host.
@@ -172,6 +185,7 @@ impl NodeFacts {
             (NEEDS_REBOOT, self.needs_reboot.then(String::new)),
             (RESTARTED_TASKS, restarted.map(to_json)),
             (LOAD, self.load.as_ref().map(to_json)),
+            (PROXY, self.proxy.as_ref().map(to_json)),
         ];
         let of_host = of_host.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
         let apps = self.apps.iter().map(|(name, app)| (format!("{APP_PREFIX}{name}"), to_json(app)));
@@ -192,6 +206,7 @@ impl NodeFacts {
                 NEEDS_REBOOT => facts.needs_reboot = true,
                 // A newer daemon may report a kind of failure that this one does not know.
                 RESTARTED_TASKS => facts.restarted_tasks = serde_json::from_str(value).unwrap_or_default(),
+                PROXY => facts.proxy = serde_json::from_str(value).ok(),
                 LOAD => facts.load = serde_json::from_str(value).ok(),
                 _ => {
                     if let Some(name) = key.strip_prefix(APP_PREFIX)
@@ -376,6 +391,7 @@ mod tests {
         NodeFacts {
             memory: Some(1),
             needs_reboot: true,
+            proxy: Some(ProxyGossip { old_workers: 2, ..ProxyGossip::default() }),
             restarted_tasks: [("notifier".to_owned(), TaskFailure::Panicked)].into(),
             daemon_version: Some("0.1.0".to_owned()),
             apps: BTreeMap::from([("shop".parse().unwrap(), app)]),

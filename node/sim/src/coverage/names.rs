@@ -270,6 +270,8 @@ names! {
         Command::SetFreeze { .. } => "set freeze",
         Command::SetMaintenance { .. } => "set maintenance",
         Command::ChangeHttps { .. } => "change https",
+        Command::ChangeDomains { .. } => "change domains",
+        Command::SetRunsProxy { .. } => "set runs proxy",
         Command::SetWebhook { .. } => "set webhook",
         Command::TestWebhook { .. } => "test webhook",
         Command::ReportDelivery { .. } => "report delivery",

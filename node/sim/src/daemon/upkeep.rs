@@ -229,7 +229,7 @@ fn rotate(state: &ClusterState, voters: &BTreeSet<RaftId>, next: NextMove) -> Op
             KeyCommand::Reseal {
                 version,
                 value: Vec::new(),
-                keys: sealed_for(state.keepers(found.app, voters)),
+                keys: sealed_for(state.keepers(found.app, found.name, voters)),
             }
         }
         NextMove::Advance => KeyCommand::Advance,

@@ -31,6 +31,9 @@ impl LimitedKey<'_> {
             | Command::SetMaintenance { app, .. }
             | Command::RecordSession { app, .. }
             | Command::RepairNode { app: Some(app), .. } => self.expect_app(app.as_str()),
+            Command::ChangeDomains { app, change } if change.is_by_operator() => {
+                self.expect_app(app.as_str())
+            }
             Command::ApplyApp { spec } => self.may_apply(state, spec),
             Command::SavePlan { app, to, renews_settings, proposal, .. } => {
                 self.may_deploy(state, app, (!renews_settings).then_some(to), proposal.as_deref())

@@ -51,7 +51,9 @@ scope!(|request| Scope::App(&request.app), for
 
 scope!(|request| Scope::App(request.logs.as_ref().map_or("", |logs| &logs.app)), for SearchLogsRequest);
 
-scope!(|request| one_or(&request.app, Scope::Visible), for GetUsageRequest, ListEventsRequest, ListRolloutsRequest);
+scope!(|request| one_or(&request.app, Scope::Visible), for
+    GetUsageRequest, ListEventsRequest, ListRolloutsRequest, ListDomainsRequest, DropDomainsRequest,
+);
 
 scope!(|request| one_or(&request.app, Scope::Cluster("repair all apps of a node")), for RepairNodeRequest);
 

@@ -1,6 +1,6 @@
 //! Apps and their secrets.
 
-use super::{certificates, logs, queries, risks};
+use super::{certificates, domains, logs, queries, risks};
 use crate::api::context::{Answers, ApiContext, Rpc};
 use crate::api::error::{forbidden, internal, invalid};
 use crate::api::{access, published, resolve, view};
@@ -200,7 +200,7 @@ impl v1::app_service_server::AppService for AppApi {
             return Ok(Response::new(v1::SetSecretResponse { secret, unchanged: true, replaced: false }));
         }
         let sealed = |state: &ClusterState| {
-            let keepers = state.keepers(&app, &member.cluster.raft_status().membership.voters);
+            let keepers = state.keepers(&app, &name, &member.cluster.raft_status().membership.voters);
             let sealed = SecretKeeper::seal(state, &value, &keepers);
             let Sealed { value, keys } = sealed.map_err(|error| internal(error.to_string()))?;
             Ok((Command::SetSecret { app: app.clone(), name: name.clone(), value, keys }, ()))
@@ -265,6 +265,21 @@ impl v1::app_service_server::AppService for AppApi {
     ) -> Rpc<v1::CheckCertificatesResponse> {
         self.0.admit(&request, Role::Viewer)?;
         queries::check_certificates(&self.0, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn list_domains(&self, request: Request<v1::ListDomainsRequest>) -> Rpc<v1::ListDomainsResponse> {
+        let v1::ListDomainsRequest { app, refresh } = request.get_ref();
+        let actor = self.0.admit(&request, if *refresh { Role::Operator } else { Role::Viewer })?;
+        if *refresh {
+            Box::pin(domains::refresh(&self.0, &actor, app)).await?;
+        }
+        Box::pin(domains::list(&self.0, app)).await.map(Response::new)
+    }
+
+    async fn drop_domains(&self, request: Request<v1::DropDomainsRequest>) -> Rpc<v1::DropDomainsResponse> {
+        let actor = self.0.admit(&request, Role::Operator)?;
+        let names = Box::pin(domains::drop_names(&self.0, actor, request.get_ref())).await?;
+        Ok(Response::new(v1::DropDomainsResponse { names }))
     }
 
     async fn list_samples(&self, request: Request<v1::ListSamplesRequest>) -> Rpc<v1::ListSamplesResponse> {

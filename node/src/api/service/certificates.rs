@@ -40,6 +40,11 @@ fn expect_covered(app: &App, chain: &Chain) -> Result<(), Message> {
     let proxy = app.proxy().ok_or_else(
         || message!("app {name} is not behind the proxy"; hint: "add `[proxy]` to its spec, and deploy"),
     )?;
+    ensure!(
+        proxy.paths.is_empty(),
+        "app {name} has only paths on its domains";
+        hint: "set the certificate for the app that has the rest of them"
+    );
     let list = |names: &BTreeSet<String>| Vec::from_iter(names.iter().map(String::as_str)).join(", ");
     ensure!(
         proxy.domains.is_empty() || proxy.names().any(|domain| chain.covers(domain)),

@@ -1,7 +1,7 @@
 //! Streams an app's logs from its hosts.
 
 use super::excerpts::Excerpts;
-use super::queries::nodes_of;
+use super::queries::{nodes_of, site_nodes_of};
 use crate::api::context::{Answers, ApiContext, Follower, peer};
 use crate::api::error::{invalid, refused};
 use crate::api::limits::Scoped;
@@ -88,8 +88,8 @@ pub(super) fn start<T: Scoped>(
     context.admit(request, Role::Operator)?;
     let state = context.local_state()?;
     let app = resolve::app(&state, &app)?;
-    let nodes = nodes_of(&state, app, &node)?;
     let is_requests = search.as_ref().is_some_and(|search| search.kind == LogKind::Requests);
+    let nodes = if is_requests { site_nodes_of(&state, app, &node)? } else { nodes_of(&state, app, &node)? };
     let action = if is_requests { Action::ReadRequestLog } else { Action::ReadLog };
     access::record_read(context, request, action, app.name().as_str());
     let (follower, answers) = Follower::start(context.clone(), peer(request)?)?;

@@ -5,6 +5,7 @@ mod authority;
 mod certificates;
 mod cluster;
 mod console;
+mod domains;
 mod event;
 mod excerpts;
 mod logs;

@@ -5,6 +5,7 @@ use crate::api::error::{invalid, refused, unavailable};
 use crate::api::{resolve, view};
 use crate::query::{AppQuery, QueryError};
 use crate::sites::survey::Surveyor;
+use relupd_core::failover::site_hosts;
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
@@ -31,6 +32,22 @@ pub(super) fn nodes_of(state: &ClusterState, app: &App, node: &str) -> Result<Ve
     Err(refused(
         message!("app {name} is not placed on {}", node.name; hint: "see `relupctl app show {name}`"),
     ))
+}
+
+/// Like [`nodes_of`], and also the nodes whose proxies forward the app's requests.
+pub(super) fn site_nodes_of(state: &ClusterState, app: &App, node: &str) -> Result<Vec<NodeId>, Status> {
+    let all = Vec::from_iter(site_hosts(state, app).map(|host| host.id));
+    if node.is_empty() {
+        return Ok(all);
+    }
+    let named = resolve::node(state, node)?.id;
+    if all.contains(&named) { Ok(vec![named]) } else { nodes_of(state, app, node) }
+}
+
+/// Whether the node's proxy has the app's site, or should have it.
+fn has_site(state: &ClusterState, app: &App, node: NodeId) -> bool {
+    let serves_every_app = state.present(node).is_ok_and(|node| node.runs_proxy);
+    serves_every_app || app.instances.get(&node).is_some_and(|instance| !instance.is_empty())
 }
 
 /// The responses from an app's nodes, with the node names.
@@ -67,13 +84,13 @@ async fn ask_nodes(
     Ok(replies)
 }
 
-/// Asks each host that has the app, drained ones included, and waits only briefly for one that does not respond.
+/// Asks each host that serves the app, drained ones included, and waits only briefly for one that does not respond.
 async fn ask_installed(context: &ApiContext, app: &str, query: AppQuery) -> Result<Replies, Status> {
     let (state, member) = (context.fresh_state().await?, context.member()?);
     let app = resolve::app(&state, app)?;
     let surveyor = Surveyor { state: &state, gossip: &member.gossip, hosts: &member.queries };
     let mut answers = Box::pin(surveyor.ask_all(app, &query)).await;
-    answers.retain(|(node, _)| app.instances.get(node).is_some_and(|instance| !instance.is_empty()));
+    answers.retain(|(node, _)| has_site(&state, app, *node));
     answers.sort_by_cached_key(|(node, _)| view::node_name(&state, *node));
     let mut replies = Replies::default();
     for (node, answer) in answers {
@@ -114,10 +131,13 @@ pub(super) async fn check_certificates(
 ) -> Result<v1::CheckCertificatesResponse, Status> {
     let (state, observed) = (context.local_state()?, context.observed());
     let app = resolve::app(&state, &request.app)?;
-    let mut nodes = nodes_of(&state, app, "")?;
-    // A proxy takes an app's domains only when the app is installed on its host.
+    let mut nodes = site_nodes_of(&state, app, "")?;
+    let serves_every_app = |node: &NodeId| state.present(*node).is_ok_and(|node| node.runs_proxy);
+    // Any other proxy takes an app's domains only when the app is installed on its host.
     let is_installed = |node: &NodeId| app.instances.get(node).is_some_and(|found| found.settled.is_some());
-    nodes.retain(|node| is_installed(node) && !app.ends_on(*node) && !observed.is_silent(*node));
+    nodes.retain(|node| {
+        (serves_every_app(node) || (is_installed(node) && !app.ends_on(*node))) && !observed.is_silent(*node)
+    });
     let query = AppQuery::Certificates(Domains { names: request.domains });
     let replies = ask_nodes(context, Some(app.name()), nodes, query).await?;
     Ok(v1::CheckCertificatesResponse { unconfirmed: replies.unanswered })

@@ -49,7 +49,7 @@ fn problem(app: &App, domain: &Domain<'_>, now: Timestamp) -> Option<Message> {
     });
     if domain.acme.is_none() {
         let otherwise = if is_wildcard(name) {
-            "because relupd cannot order a wildcard"
+            "or set `https.dns_command` in [proxy]"
         } else {
             "or turn on `https` in [proxy]"
         };

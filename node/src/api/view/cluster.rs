@@ -166,6 +166,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState, tolerance: Message) -> V
         );
     }
     notes.extend(super::failover::notes(state, input.observed));
+    notes.extend(super::proxies::notes(state, input.observed));
     notes.extend(super::distribution::notes(state, input.observed));
     notes.extend(super::limits::notes(state, input.observed));
     notes.extend(reboots(input.observed, state));
@@ -180,6 +181,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState, tolerance: Message) -> V
     let maintained = state.apps.values().filter_map(|app| maintenance(state, input.observed, app));
     notes.extend(maintained.map(|maintenance| Message::from_line(&maintenance.text)));
     notes.extend(state.apps.values().flat_map(|app| super::certificates::notes(app, input.observed.wall)));
+    notes.extend(state.apps.values().flat_map(|app| super::domains::notes(state, app, input.observed.wall)));
     notes.extend(app_notes(state));
     notes.extend(super::libraries::notes(state, input.observed));
     notes.extend(versions(input, state));

@@ -43,6 +43,8 @@ pub(crate) fn node(state: &ClusterState, observed: &Observed, record: &NodeRecor
         upgrade: None,
         ssh: record.host.as_ref().map(|host| host.ssh.clone()).unwrap_or_default(),
         public_addresses: record.host.iter().flat_map(|host| &host.public).map(ToString::to_string).collect(),
+        serves_every_app: record.runs_proxy,
+        old_proxy_workers: member.and_then(|member| member.facts.proxy.as_ref()?.old_workers.try_into().ok()),
         needs_reboot: member.is_some_and(|member| member.facts.needs_reboot),
         glibc: member.and_then(|member| member.facts.glibc.clone()).unwrap_or_default(),
         drain: record.drain.as_ref().map(|found| drain(state, observed, record, found)),

@@ -82,7 +82,7 @@ impl Upkeep {
                 };
                 let value = self.node.secrets.open(found.secret)?;
                 let Sealed { value, keys } =
-                    SecretKeeper::seal(state, &value, &state.keepers(found.app, voters))?;
+                    SecretKeeper::seal(state, &value, &state.keepers(found.app, found.name, voters))?;
                 KeyCommand::Reseal { version, value, keys }
             }
             NextMove::Advance => KeyCommand::Advance,

@@ -71,7 +71,7 @@ impl<'t> RequestEntry<'t> {
     /// known, or was a long poll that either side has closed.
     pub(super) fn visited_app(&self) -> Option<AppName> {
         let is_closed_poll = self.is_long_poll() && (self.is_abandoned() || self.termination == "SH");
-        if is_closed_poll || self.backend.split('.').nth(1) == Some(SERVICES) {
+        if is_closed_poll || self.backend.split('.').skip(1).any(|part| part == SERVICES) {
             return None;
         }
         self.app?.parse().ok()

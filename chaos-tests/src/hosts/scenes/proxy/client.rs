@@ -69,6 +69,8 @@ impl Reply {
 /// The connections to one host.
 pub(super) struct Client {
     address: SocketAddr,
+    /// The name that it asks for in a TLS handshake.
+    domain: String,
     /// With it, the client uses HTTPS.
     trust: Option<Trust>,
     idle: Mutex<VecDeque<http1::SendRequest<Body>>>,
@@ -77,13 +79,18 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn new(address: SocketAddr, trust: Option<&Trust>) -> Self {
-        Self { address, trust: trust.cloned(), idle: Mutex::default(), shared: Mutex::default() }
+        let domain = DOMAIN.to_owned();
+        Self { address, domain, trust: trust.cloned(), idle: Mutex::default(), shared: Mutex::default() }
+    }
+
+    pub(super) fn for_domain(self, domain: &str) -> Self {
+        Self { domain: domain.to_owned(), ..self }
     }
 
     /// `protocol` is its name in ALPN.
     pub(super) async fn connect(&self, protocol: &str) -> anyhow::Result<Box<Stream>> {
         Ok(Box::new(match &self.trust {
-            Some(trust) => Stream::Right(trust.connect(self.address, DOMAIN, protocol).await?),
+            Some(trust) => Stream::Right(trust.connect(self.address, &self.domain, protocol).await?),
             None => Stream::Left(connect(self.address).await?),
         }))
     }

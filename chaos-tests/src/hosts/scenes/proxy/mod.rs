@@ -4,6 +4,7 @@
 mod app;
 mod client;
 mod costs;
+pub mod domains;
 pub mod failover;
 mod faults;
 pub mod https;

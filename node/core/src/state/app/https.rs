@@ -1,6 +1,7 @@
 //! The certificates of an app's domains, and the progress of their orders.
 
 use crate::ids::NodeId;
+use crate::spec::wildcard_of;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -167,8 +168,8 @@ impl Chain {
     /// A wildcard stands for exactly one label.
     #[must_use]
     pub fn covers(&self, domain: &str) -> bool {
-        let wildcard = domain.split_once('.').map(|(_, parent)| format!("*.{parent}"));
-        self.names.contains(domain) || wildcard.is_some_and(|wildcard| self.names.contains(&wildcard))
+        self.names.contains(domain)
+            || wildcard_of(domain).is_some_and(|wildcard| self.names.contains(&wildcard))
     }
 }
 

@@ -6,6 +6,7 @@ pub mod failing;
 pub mod https;
 pub mod incident;
 pub mod late_crash;
+pub mod listed;
 pub mod shortfall;
 pub mod site;
 pub mod spec_trial;
@@ -22,6 +23,7 @@ use crate::state::app::cluster::AppCluster;
 use crate::state::app::failing::Failing;
 use crate::state::app::https::Https;
 use crate::state::app::late_crash::CrashReport;
+use crate::state::app::listed::ListedDomains;
 use crate::state::app::site::SiteFailure;
 use crate::state::app::spec_trial::SpecTrial;
 use crate::state::rollout::task::TaskOrder;
@@ -76,6 +78,8 @@ pub struct App {
     pub maintenance: Option<Arc<Maintenance>>,
     #[serde(default, skip_serializing_if = "Https::is_empty")]
     pub https: Arc<Https>,
+    #[serde(default, skip_serializing_if = "ListedDomains::is_unused")]
+    pub listed: Arc<ListedDomains>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site_failure: Option<Arc<SiteFailure>>,
     /// Stays until an instance is healthy, so that only one is tried.
@@ -158,6 +162,13 @@ impl App {
     pub fn proxy(&self) -> Option<&Proxy> {
         let running = || self.settings.get(&self.current.as_ref()?.settings)?.proxy.as_deref();
         self.proxy_on_trial().or(self.spec.proxy.as_deref()).or_else(running)
+    }
+
+    /// The paths that visitors must not reach. A release that is on trial may already respond at the next one.
+    #[must_use]
+    pub fn hidden_paths(&self) -> BTreeSet<String> {
+        let proxies = self.proxy().into_iter().chain(self.spec.proxy.as_deref());
+        proxies.filter_map(|proxy| proxy.domains_from.clone()).collect()
     }
 
     fn proxy_on_trial(&self) -> Option<&Proxy> {

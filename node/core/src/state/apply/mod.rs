@@ -160,6 +160,8 @@ impl ClusterState {
             Command::SetFreeze { app, reason } => self.set_freeze(context, app, reason.as_ref()),
             Command::SetMaintenance { app, on } => self.set_maintenance(context, app, *on),
             Command::ChangeHttps { app, change } => self.change_https(context, app, change),
+            Command::ChangeDomains { app, change } => self.change_domains(context, app, change),
+            Command::SetRunsProxy { node, runs_proxy } => self.set_runs_proxy(*node, *runs_proxy),
             Command::SetWebhook { name, settings } => self.set_webhook(context, name, settings.as_ref()),
             Command::TestWebhook { name } => self.test_webhook(context, name),
             Command::ReportDelivery { name, delivery } => self.report_delivery(name, delivery),

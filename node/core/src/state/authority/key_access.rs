@@ -58,7 +58,7 @@ impl ClusterState {
     }
 
     /// What the node should keep under a new sealing key; `None` if it needs no new key. A node that does not vote
-    /// gives up the CA's key and other apps' secrets, but only once every voter has them.
+    /// gives up the CA's key and the secrets that it does not need, but only once every voter has them.
     #[must_use]
     pub fn to_rekey(&self, node: NodeId, voters: &BTreeSet<RaftId>) -> Option<SealedItems> {
         let is_outdated = self.authority.outdated.contains(&node);
@@ -70,8 +70,9 @@ impl ClusterState {
             holders.contains_key(&node)
                 && holding.filter(|node| voters.contains(&node.raft_id)).count() == voters.len()
         };
-        let runs = |app| self.apps.get(app).is_some_and(|app| app.instances.contains_key(&node));
-        let foreign = self.all_secrets().filter(|found| !runs(found.app) && is_safe(&found.secret.keys));
+        let foreign = self
+            .all_secrets()
+            .filter(|found| !self.needs_secret(node, found.app, found.name) && is_safe(&found.secret.keys));
         let foreign: BTreeSet<u64> = foreign.map(|found| found.version).collect();
         let drops_key = is_safe(&self.authority.sealed_keys);
         (is_outdated || drops_key || !foreign.is_empty()).then(|| {

@@ -41,6 +41,8 @@ pub(in crate::state) fn event(about: &About<'_>, what: &EventDetail) -> String {
         | EventDetail::LateCrash { .. }
         | EventDetail::Maintenance { .. }
         | EventDetail::Https(_)
+        | EventDetail::ListedKeyCreated
+        | EventDetail::DomainsDropped { .. }
         | EventDetail::SiteFailing(_)
         | EventDetail::SiteRecovered { .. }
         | EventDetail::OperatorRenewed { .. }

@@ -40,13 +40,20 @@ impl App {
         self.proxy()?.password_secret.as_deref()
     }
 
+    /// Whether a proxy needs this secret to serve the site: it holds the keys of its certificates, or its password before
+    /// or after a running deploy.
+    #[must_use]
+    pub fn is_site_secret(&self, name: &str) -> bool {
+        name == KEYS || self.password_secret() == Some(name) || self.spec.password_secret() == Some(name)
+    }
+
     /// Whether this node can unseal every secret that these settings need, the keys of its certificates, and the site's
     /// password, before and after a running deploy.
     #[must_use]
     pub fn opens_on(&self, node: NodeId, settings: SettingsId) -> bool {
         let issued = self.https.issued.values().map(|issued| &issued.certificate);
-        let served =
-            issued.chain(self.https.own.as_deref()).filter_map(|one| self.secrets.get(KEYS)?.get(&one.key));
+        let keys = issued.chain(self.https.own.as_deref()).map(|one| one.key).chain(self.listed.keys());
+        let served = keys.filter_map(|key| self.secrets.get(KEYS)?.get(&key));
         let passwords = self.password_secret().into_iter().chain(self.spec.password_secret());
         let passwords = passwords.filter_map(|name| self.newest_secret(name));
         // A key that no node has must not keep the app from being deployed.
@@ -70,7 +77,7 @@ impl App {
         });
         // A later spec may use secrets that are already set.
         let set = self.spec.secrets.iter().map(|(name, version)| (name.clone(), *version));
-        let keys = self.https.keys().map(|key| (KEYS.to_owned(), key));
+        let keys = self.https.keys().chain(self.listed.keys()).map(|key| (KEYS.to_owned(), key));
         let needed: BTreeSet<(String, u64)> = used.chain(set).chain(keys).collect();
         for (name, versions) in &mut self.secrets {
             versions.retain(|version, _| needed.contains(&(name.clone(), *version)));
@@ -80,12 +87,21 @@ impl App {
 }
 
 impl ClusterState {
-    /// The nodes that can unseal an app's secrets: those that hold the CA's key, and the app's nodes.
+    /// The nodes that can unseal a secret of an app: those that hold the CA's key, and those that [need it](Self::needs_secret).
     #[must_use]
-    pub fn keepers(&self, app: &AppName, voters: &BTreeSet<RaftId>) -> BTreeSet<NodeId> {
-        let own = self.apps.get(app).into_iter().flat_map(|app| app.instances.keys().copied());
-        let own = own.filter(|node| self.present(*node).is_ok() && self.authority.may_seal_for(*node));
-        own.chain(self.signers(voters)).collect()
+    pub fn keepers(&self, app: &AppName, secret: &str, voters: &BTreeSet<RaftId>) -> BTreeSet<NodeId> {
+        let users =
+            self.present_nodes().map(|node| node.id).filter(|node| self.needs_secret(*node, app, secret));
+        users.filter(|node| self.authority.may_seal_for(*node)).chain(self.signers(voters)).collect()
+    }
+
+    /// Whether the node runs the app, or has a proxy that serves the app's site with this secret.
+    #[must_use]
+    pub fn needs_secret(&self, node: NodeId, app: &AppName, secret: &str) -> bool {
+        self.apps.get(app).is_some_and(|app| {
+            app.instances.contains_key(&node)
+                || (self.present(node).is_ok_and(|node| node.runs_proxy) && app.is_site_secret(secret))
+        })
     }
 
     /// The secrets of an app, whether or not it has a spec yet.
@@ -115,20 +131,18 @@ impl ClusterState {
         for (app, secrets) in
             self.apps.iter().map(|(name, app)| (name, &app.secrets)).chain(&self.early_secrets)
         {
-            if secrets.is_empty() {
-                continue;
-            }
-            let keepers = self.keepers(app, voters);
-            let versions = secrets.iter().flat_map(|(name, all)| all.iter().map(move |one| (name, one)));
-            for (name, (version, secret)) in versions {
-                let leader_does_it = leader.is_some_and(|leader| secret.keys.contains_key(&leader));
-                if !secret.keys.contains_key(&holder) || (leader_does_it && leader != Some(holder)) {
-                    continue;
-                }
-                let lacking = keepers.iter().filter(|node| !secret.keys.contains_key(node));
-                let lacking: Vec<NodeId> = lacking.copied().collect();
-                if !lacking.is_empty() {
-                    found.push((app.clone(), name.clone(), *version, lacking));
+            for (name, versions) in secrets {
+                let keepers = self.keepers(app, name, voters);
+                for (version, secret) in versions {
+                    let leader_does_it = leader.is_some_and(|leader| secret.keys.contains_key(&leader));
+                    if !secret.keys.contains_key(&holder) || (leader_does_it && leader != Some(holder)) {
+                        continue;
+                    }
+                    let lacking = keepers.iter().filter(|node| !secret.keys.contains_key(node));
+                    let lacking: Vec<NodeId> = lacking.copied().collect();
+                    if !lacking.is_empty() {
+                        found.push((app.clone(), name.clone(), *version, lacking));
+                    }
                 }
             }
         }

@@ -21,7 +21,7 @@ pub struct SystemBus {
 }
 
 impl SystemBus {
-    pub(super) async fn connection(&self) -> zbus::Result<Connection> {
+    pub async fn connection(&self) -> zbus::Result<Connection> {
         let mut current = self.connection.lock().await;
         if let Some(connection) = &*current {
             return Ok(connection.clone());

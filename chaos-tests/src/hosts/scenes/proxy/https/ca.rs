@@ -46,6 +46,15 @@ pub(crate) struct TestCa {
 
 impl TestCa {
     pub(crate) async fn start(directory: &Path, now: Timestamp) -> anyhow::Result<Self> {
+        Self::with_lifetime(directory, now, LIFETIME_SECONDS).await
+    }
+
+    /// Its certificates are valid for this many seconds.
+    pub(crate) async fn with_lifetime(
+        directory: &Path,
+        now: Timestamp,
+        lifetime: u32,
+    ) -> anyhow::Result<Self> {
         let directory = directory.join("ca");
         fs::create_dir(&directory)?;
         let mut root = CertificateParams::default();
@@ -55,7 +64,7 @@ impl TestCa {
         fs::write(directory.join("api.pem"), sign(&own_root, &ADDRESS.to_string(), 4000)?)?;
         let config = json!({ "pebble": {
             "listenAddress": "127.0.0.1:14000", "managementListenAddress": "127.0.0.1:15000", "httpPort": 80, "tlsPort": 443,
-            "certificate": "api.pem", "privateKey": "api.pem", "certificateValidityPeriod": LIFETIME_SECONDS,
+            "certificate": "api.pem", "privateKey": "api.pem", "certificateValidityPeriod": lifetime,
         }});
         fs::write(directory.join("pebble.json"), config.to_string())?;
         let dns = format!(
@@ -72,7 +81,7 @@ impl TestCa {
         for port in [8055, 14000, 15000] {
             wait_for_port(Ipv4Addr::LOCALHOST, port).await?;
         }
-        let suggested = Timestamp::from_second(now.as_second() + i64::from(LIFETIME_SECONDS) * 3 / 4)?;
+        let suggested = Timestamp::from_second(now.as_second() + i64::from(lifetime) * 3 / 4)?;
         let mut ca = Self { directory, own_root, suggested, front: None, _servers: servers };
         ca.behave(Behaviour::Normal).await?;
         Ok(ca)
@@ -99,13 +108,24 @@ impl TestCa {
         curl(&["--data", &record, "http://127.0.0.1:8055/add-a"]).map(drop)
     }
 
+    /// Gives this address to every name that has no other.
+    pub(crate) fn point_all_others(address: Ipv4Addr) -> anyhow::Result<()> {
+        curl(&["--data", &json!({ "ip": address }).to_string(), "http://127.0.0.1:8055/set-default-ipv4"])
+            .map(drop)
+    }
+
+    pub(crate) fn set_text(name: &str, value: &str) -> anyhow::Result<()> {
+        let record = json!({ "host": name, "value": value }).to_string();
+        curl(&["--data", &record, "http://127.0.0.1:8055/set-txt"]).map(drop)
+    }
+
     /// A certificate and its key, as an operator would bring them.
     pub(super) fn sign(&self, name: &str, until_year: i32) -> anyhow::Result<String> {
         sign(&self.own_root, name, until_year)
     }
 
     /// How many orders pebble has accepted, and how many certificates it has issued.
-    pub(super) fn counts(&self) -> anyhow::Result<[usize; 2]> {
+    pub(crate) fn counts(&self) -> anyhow::Result<[usize; 2]> {
         let log = fs::read_to_string(self.directory.join("pebble.log"))?;
         Ok(["Added order", "Issued certificate serial"].map(|line| log.matches(line).count()))
     }

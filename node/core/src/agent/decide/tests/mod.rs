@@ -165,6 +165,7 @@ impl Case {
                 spec_trial: None,
                 maintenance: None,
                 https: Default::default(),
+                listed: Default::default(),
                 cluster: None,
                 secrets: BTreeMap::new(),
                 task: None,

@@ -3,7 +3,8 @@
 use crate::ids::{AppName, NodeId};
 use crate::state::app::App;
 use crate::state::app::https::{
-    Account, Https, HttpsChange, HttpsEvent, Issued, KEYS, KeyId, Renewal, Request, SiteCertificate,
+    Account, Https, HttpsChange, HttpsEvent, Issued, KEYS, KeyId, Renewal, Request, SealedKey,
+    SiteCertificate,
 };
 use crate::state::apply::about::About;
 use crate::state::apply::{Context, DONE};
@@ -30,9 +31,12 @@ impl ClusterState {
         | HttpsChange::Request { key, .. }
         | HttpsChange::SetOwn { key, .. } = change
         {
-            let (value, keys) = (key.value.clone(), key.keys.clone());
-            let sealed = SecretVersion { value, keys, set_at: context.at, former_readers: BTreeSet::new() };
-            app.secrets.entry(KEYS.to_owned()).or_default().insert(new_key, Arc::new(sealed));
+            app.store_https_key(new_key, key, context.at);
+        }
+        if let HttpsChange::Renew { replaces_keys } = change
+            && !app.listed.is_unused()
+        {
+            Arc::make_mut(&mut app.listed).renew(*replaces_keys, context.at);
         }
         app.forget_certificates(context.at);
         if let Some(event) = event {
@@ -125,6 +129,12 @@ fn renew(https: &mut Https, replaces_keys: bool, at: Timestamp) {
 }
 
 impl App {
+    pub(super) fn store_https_key(&mut self, number: KeyId, key: &SealedKey, set_at: Timestamp) {
+        let SealedKey { value, keys } = key.clone();
+        let sealed = SecretVersion { value, keys, set_at, former_readers: BTreeSet::new() };
+        self.secrets.entry(KEYS.to_owned()).or_default().insert(number, Arc::new(sealed));
+    }
+
     /// A domain that has left the spec keeps its certificate until that expires, because CAs limit how often they issue
     /// the same one.
     fn forget_certificates(&mut self, now: Timestamp) {
@@ -147,5 +157,8 @@ impl App {
         https.own.take_if(|own| !opens(own.key));
         https.issued.retain(|_, issued| opens(issued.certificate.key));
         https.requests.retain(|_, request| opens(request.key));
+        if !self.listed.is_unused() {
+            Arc::make_mut(&mut self.listed).keep_keys(opens);
+        }
     }
 }

@@ -3,6 +3,7 @@
 mod https;
 mod identities;
 mod late_crashes;
+mod listed;
 mod placement;
 mod proxy;
 mod replacements;

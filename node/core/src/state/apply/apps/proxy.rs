@@ -41,6 +41,14 @@ impl ClusterState {
         DONE
     }
 
+    pub(in crate::state) fn set_runs_proxy(&mut self, node: NodeId, runs_proxy: bool) -> Outcome {
+        self.present(node)?;
+        if let Some(record) = self.nodes.get_mut(&node).map(Arc::make_mut) {
+            record.runs_proxy = runs_proxy;
+        }
+        DONE
+    }
+
     /// Placement is ignored, because a change of labels can bring any two apps onto one host.
     pub(in crate::state) fn refuse_claimed(&self, spec: &AppSpec) -> Result<(), Rejection> {
         let others = self.apps.values().filter(|app| spec.listen.is_some() && *app.name() != spec.name);
@@ -86,7 +94,11 @@ fn conflict(spec: &AppSpec, other: &AppSpec) -> Option<Rejection> {
     if let (Some(ours), Some(theirs)) = (&spec.proxy, &other.proxy) {
         let taken = BTreeSet::from_iter(theirs.names());
         let domain = ours.names().find(|name| taken.contains(name)).cloned();
-        if domain.is_some() || (ours.domains.is_empty() && theirs.domains.is_empty()) {
+        if let Some((domain, path)) = domain.as_ref().zip(ours.paths.intersection(&theirs.paths).next()) {
+            return Some(Rejection::DomainTaken { app, domain: Some(format!("{domain}{path}")) });
+        }
+        let shares_domains = !ours.paths.is_empty() || !theirs.paths.is_empty();
+        if (domain.is_some() && !shares_domains) || (ours.domains.is_empty() && theirs.domains.is_empty()) {
             return Some(Rejection::DomainTaken { app, domain });
         }
         if ours.default_certificate && theirs.default_certificate {

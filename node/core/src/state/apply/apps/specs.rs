@@ -276,6 +276,7 @@ fn new_app(spec: &AppSpec) -> App {
         spec_trial: None,
         maintenance: None,
         https: Arc::default(),
+        listed: Arc::default(),
         cluster: None,
         secrets: BTreeMap::new(),
         task: None,

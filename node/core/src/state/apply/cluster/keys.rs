@@ -1,6 +1,7 @@
 //! Applies the commands that replace keys and certificates.
 
 use crate::ids::{Digest, NodeId};
+use crate::state::app::listed::DomainChange;
 use crate::state::apply::about::About;
 use crate::state::apply::{Context, DONE};
 use crate::state::authority::rotation::KeyCommand;
@@ -57,6 +58,7 @@ impl ClusterState {
         let uses_keys = match command {
             Command::Keys(command) => !matches!(**command, KeyCommand::Confirm { .. }),
             Command::ChangeHttps { change, .. } => change.has_sealed_key(),
+            Command::ChangeDomains { change, .. } => matches!(**change, DomainChange::CreateKey { .. }),
             Command::RenewCertificate { .. }
             | Command::SealAuthorityKey { .. }
             | Command::AddOperator { .. }

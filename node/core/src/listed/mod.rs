@@ -1,0 +1,17 @@
+//! Decides which of the names that an app lists are served, and when the leader orders their certificates.
+
+pub mod checks;
+mod claims;
+pub mod orders;
+mod reply;
+
+pub use claims::SpecClaims;
+pub use reply::{is_news, listing};
+
+use jiff::SignedDuration;
+
+/// How many listed names a cluster can have. Each node keeps their certificates in memory.
+pub const MAX_NAMES: usize = 5_000;
+
+/// How long a name stays although the app no longer lists it. A bug or an empty database then takes no customer offline.
+pub const GRACE: SignedDuration = SignedDuration::from_hours(24);

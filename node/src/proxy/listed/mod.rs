@@ -1,0 +1,128 @@
+//! Gives the proxy the names that apps list, and their certificates. Both go to files for the next worker, and directly
+//! to the running one, so that no change of them needs a reload.
+
+mod wanted;
+mod worker;
+
+use super::files::Files;
+use super::master::Master;
+use super::site::Sites;
+use crate::cluster::{Cluster, SecretKeeper};
+use relupd_core::ids::AppName;
+use relupd_core::state::ClusterState;
+use relupd_core::{Message, message};
+use relupd_sys::clock::wall;
+use relupd_sys::durable::blocking;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use wanted::WantedNames;
+use worker::LoadedNames;
+
+/// Each line has a name and its app, followed by `/https` if the name has a certificate.
+pub(super) const MAP: &str = "listed.map";
+pub(super) const CERTIFICATE_LIST: &str = "listed.certificates";
+
+/// Ends the name of each certificate's file.
+pub(super) const SUFFIX: &str = ".listed";
+
+/// A host that gets thousands of certificates at once serves the first ones, and every name, in the meantime.
+const CERTIFICATES_PER_PASS: usize = 250;
+
+/// Lets the changes of a busy second share a pass.
+const PAUSE: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Certificates expire, and files can go missing.
+const INTERVAL: Duration = Duration::from_mins(2);
+
+#[derive(Clone)]
+pub(super) struct ListedNames {
+    pub(super) cluster: Cluster,
+    pub(super) secrets: SecretKeeper,
+    pub(super) files: Files,
+    pub(super) master: Arc<Master>,
+    pub(super) serves_https: bool,
+}
+
+/// What a pass depends on: the version of each list that is served, and the current worker.
+type Inputs = (BTreeMap<AppName, u64>, Option<u32>);
+
+impl ListedNames {
+    /// Runs until the member stops. `report` gets the reason why the proxy is not up to date, if any.
+    pub(super) async fn keep(
+        &self,
+        mut sites: watch::Receiver<Sites>,
+        mut workers: watch::Receiver<Option<u32>>,
+        report: impl Fn(Option<Message>),
+    ) {
+        let mut states = self.cluster.states();
+        let mut loaded = LoadedNames::default();
+        let mut done: Option<Inputs> = None;
+        loop {
+            let state = states.borrow_and_update().clone();
+            let inputs = (versions(&state, &sites.borrow_and_update()), *workers.borrow_and_update());
+            // A host that has never had such names has no files for them.
+            let is_used = !inputs.0.is_empty() || self.files.directory.join(MAP).exists();
+            if is_used && inputs.1.is_some() && done.as_ref() != Some(&inputs) {
+                let passed = self.pass(state, &inputs, &mut loaded).await;
+                report(passed.clone().err());
+                done = (passed == Ok(true)).then_some(inputs);
+                sleep(if passed.is_ok() { PAUSE } else { RETRY_INTERVAL }).await;
+                continue;
+            }
+            drop(state);
+            sleep(PAUSE).await;
+            tokio::select! {
+                changed = states.changed() => if changed.is_err() { return },
+                Ok(()) = sites.changed() => {}
+                Ok(()) = workers.changed() => {}
+                () = sleep(INTERVAL) => done = None,
+            }
+        }
+    }
+
+    /// Returns whether the proxy has everything. A file is written before anything refers to it, and removed last.
+    async fn pass(
+        &self,
+        state: Arc<ClusterState>,
+        (apps, worker): &Inputs,
+        loaded: &mut LoadedNames,
+    ) -> Result<bool, Message> {
+        let (apps, serves_https) = (BTreeSet::from_iter(apps.keys().cloned()), self.serves_https);
+        let wanted = blocking(move || WantedNames::of(state, &apps, serves_https, wall())).await;
+        let mut on_disk = self.files.with_suffix(SUFFIX).await?;
+        let mut problem = None;
+        let mut keys = BTreeMap::new();
+        let missing = Vec::from_iter(wanted.files().filter(|file| !on_disk.contains(*file)));
+        for &file in missing.iter().take(CERTIFICATES_PER_PASS) {
+            match wanted.pem(file, &self.secrets, &mut keys) {
+                Ok(pem) => {
+                    self.files.write_certificate(file, &pem).await?;
+                    on_disk.insert(file.to_owned());
+                }
+                Err(why) => problem = Some(why),
+            }
+        }
+        let (usable, unused): (BTreeSet<_>, BTreeSet<_>) =
+            on_disk.into_iter().partition(|file| wanted.has(file));
+        let map = wanted.map(&usable);
+        self.files.write(CERTIFICATE_LIST, usable.iter().map(|file| format!("{file}\n")).collect()).await?;
+        self.files.write(MAP, map.clone()).await?;
+        if let Some(worker) = worker.filter(|_| wanted.has_apps()) {
+            loaded.update(&self.master, &self.files, worker, &usable, map).await?;
+        }
+        self.files.remove(unused).await?;
+        match problem {
+            Some(why) => Err(message!("the proxy lacks the certificates of listed domains: {}", why.text)),
+            None => Ok(missing.len() <= CERTIFICATES_PER_PASS),
+        }
+    }
+}
+
+fn versions(state: &ClusterState, sites: &Sites) -> BTreeMap<AppName, u64> {
+    let listing = sites.iter().filter(|(_, site)| site.has_listed_names);
+    listing.filter_map(|(app, _)| Some((app.clone(), state.apps.get(app)?.listed.version))).collect()
+}
