@@ -106,7 +106,7 @@ pub fn relays<'s>(state: &'s ClusterState, app: &'s App) -> impl Iterator<Item =
         let is_installed = |own: &Instance| own.settled.is_some() || own.must_revert_or_commit();
         node.carries(&app.spec.placement) && instance.is_some_and(|own| !own.leaves && is_installed(own))
     };
-    let is_served = app.proxy().is_some() && app.current.is_some();
+    let is_served = app.proxy().is_some() && app.current.is_some() && app.removal.is_none();
     state.present_nodes().filter(move |node| is_served && node.runs_proxy && !keeps_app(node))
 }
 

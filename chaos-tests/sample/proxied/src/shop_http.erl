@@ -112,7 +112,7 @@ page(<<"/internal/domains">>) ->
         {error, _} -> {500, "no list\n"}
     end;
 page(Path) ->
-    case os:getenv("NAME") of
+    case os:getenv("SITE_NAME") of
         false -> {404, "not found\n"};
         Name -> {200, [Name, " ", Path]}
     end.

@@ -48,6 +48,12 @@ pub(super) fn unchecked_origins(project: &Path, spec: &AppSpec) -> Option<Messag
             proxy.domains.iter().find(|domain| configuration.contains(&format!("host: {domain:?}")))?.clone()
         }
     };
+    if proxy.domains_from.is_some() && proxy.serves(&host) {
+        return Some(message!(
+            "Phoenix accepts websockets only from {host}, so LiveViews on the listed domains will not connect";
+            hint: "set `check_origin: :conn` for the endpoint, as the Phoenix guide shows"
+        ));
+    }
     let other = proxy.domains.iter().find(|domain| **domain != host)?;
     let redirect = if is_wildcard(other) {
         String::new()
@@ -150,8 +156,10 @@ pub(super) async fn proxied(
 
 fn served_at(spec: &AppSpec, nodes: &[v1::Node]) -> String {
     let name = &spec.name;
-    if let Some(domain) = spec.proxy.as_ref().and_then(|proxy| proxy.first_domain()) {
-        return format!("{name} is served at http://{domain}");
+    if let Some(proxy) = &spec.proxy
+        && let Some(domain) = proxy.first_domain()
+    {
+        return format!("{name} is served at http://{domain}{}", proxy.first_path());
     }
     let selected = nodes
         .iter()

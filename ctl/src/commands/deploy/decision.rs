@@ -98,7 +98,11 @@ pub(super) fn preview(spec: &AppSpec, facts: &Facts) -> Preview {
         facts.missing_proxy.clone(),
         address::wrong_phoenix_host(spec),
         facts.unchecked_origins.clone(),
-        planned.plan.as_ref().and_then(|plan| address::leaves_hosts(spec, &plan.leaving)),
+        planned
+            .plan
+            .as_ref()
+            .filter(|plan| !plan.leaving_nodes_forward)
+            .and_then(|plan| address::leaves_hosts(spec, &plan.leaving)),
     ];
     let mut warnings = planned.unheeded.clone();
     warnings.extend(own.iter().flatten().map(Message::line));

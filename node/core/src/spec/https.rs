@@ -53,7 +53,7 @@ pub(super) fn https(proxy: &mut Section<'_, '_>) -> Option<Acme> {
     let directory = directory(&mut section);
     let profile = profile(&mut section);
     let dns_command = dns_command(&mut section);
-    let dns_secrets = dns_secrets(&mut section);
+    let dns_secrets = dns_secrets(&mut section, &dns_command);
     let has_limit = section.has("order_limit");
     let order_limit = section.integer("order_limit", 10..=1_000_000, DEFAULT_ORDER_LIMIT);
     section.finish();
@@ -108,12 +108,12 @@ fn dns_command(section: &mut Section<'_, '_>) -> Vec<String> {
 }
 
 /// The error does not quote the entry, which may be the secret itself.
-fn dns_secrets(section: &mut Section<'_, '_>) -> BTreeSet<String> {
+fn dns_secrets(section: &mut Section<'_, '_>, command: &[String]) -> BTreeSet<String> {
     let names = section.strings("dns_secrets").unwrap_or_default();
     if names.iter().any(|name| check::check_secret_name(name).is_err()) {
         section.reject("dns_secrets", "expected the names of secrets, e.g. [\"DNS_TOKEN\"]");
     }
-    if !names.is_empty() && !section.has("dns_command") {
+    if !names.is_empty() && command.is_empty() {
         section.reject("dns_secrets", "needs `dns_command`, the program that gets them");
     }
     BTreeSet::from_iter(names)

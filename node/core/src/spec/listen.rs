@@ -109,6 +109,12 @@ impl Proxy {
             || wildcard_of(name).is_some_and(|wildcard| self.domains.contains(&wildcard))
     }
 
+    /// The path to show in a URL. Empty unless the app has only some paths.
+    #[must_use]
+    pub fn first_path(&self) -> &str {
+        self.paths.first().map_or("", String::as_str)
+    }
+
     /// The domain to show in a URL.
     #[must_use]
     pub fn first_domain(&self) -> Option<&str> {

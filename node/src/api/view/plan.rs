@@ -97,6 +97,10 @@ pub(crate) fn plan(
         goal: settings::goal(plan).into(),
         settings: plan.to.settings.to_string(),
         leaving: node_names(state, &plan.leaving),
+        leaving_nodes_forward: plan
+            .leaving
+            .iter()
+            .all(|node| state.present(*node).is_ok_and(|node| node.runs_proxy)),
         passed_over: passed_over.unwrap_or_default(),
         tasks: if plan.runs_tasks { app.map(task_names).unwrap_or_default() } else { Vec::new() },
         restriction: state

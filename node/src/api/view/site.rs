@@ -28,7 +28,7 @@ pub(super) fn url(
         let own =
             if listen.ip() == Ipv4Addr::LOCALHOST { "localhost".to_owned() } else { host_of(listen.ip()) };
         let host = proxy.first_domain().unwrap_or(&own);
-        return Some(format!("http://{host}:{}", listen.port()));
+        return Some(format!("http://{host}:{}{}", listen.port(), proxy.first_path()));
     }
     let secure = super::certificates::certificates(app, now).into_iter().find(|certificate| {
         let is_of_app = proxy.domains.is_empty() || proxy.serves(&certificate.domain);
@@ -38,7 +38,7 @@ pub(super) fn url(
         return Some(format!("https://{}", certificate.domain));
     }
     if !proxy.domains.is_empty() {
-        return Some(format!("http://{}", proxy.first_domain()?));
+        return Some(format!("http://{}{}", proxy.first_domain()?, proxy.first_path()));
     }
     let public = hosts(state, app).filter_map(|node| node.host.as_ref()).flat_map(|host| &host.public).min();
     let private =

@@ -80,6 +80,11 @@ fn password(app: &str) -> String {
     format!("open-{app}")
 }
 
+fn ports(app: &str) -> String {
+    let first = 4000 + 2 * APPS.iter().position(|(name, _)| *name == app).unwrap_or_default();
+    format!("{first},{}", first + 1)
+}
+
 pub(super) fn spec(app: &str, order_limit: u32) -> String {
     let https = format!("accept_terms = true, directory = {:?}", TestCa::url());
     let private = r#"password = "{{secret.DOOR}}""#;
@@ -93,6 +98,7 @@ pub(super) fn spec(app: &str, order_limit: u32) -> String {
         "admin" => format!("domains = [{DOMAIN:?}, {STAGING:?}]\npaths = [\"/admin\"]\n{private}"),
         _ => String::new(),
     };
+    let ports = ports(app);
     let label = APPS.iter().find(|(name, _)| *name == app).map_or("", |(_, label)| label);
     format!(
         r#"name = "{app}"
@@ -101,11 +107,12 @@ root = "/opt/{app}"
 user = "{app}"
 nodes.labels.{label} = "yes"
 service = {{ kind = "systemd", stop_grace = "5s" }}
-environment = {{ PORT = "{{{{app.port}}}}", DATA = "/var/lib/relupd-app/{app}", NAME = "{app}" }}
+environment = {{ PORT = "{{{{app.port}}}}", DATA = "/var/lib/relupd-app/{app}", SITE_NAME = "{app}" }}
 health.check = [{{ name = "ready", http = "http://127.0.0.1:{{{{app.port}}}}/health", timeout = "10s" }}]
 upgrade = {{ bake = "500ms", canary_bake = "500ms" }}
 
 [proxy]
+ports = [{ports}]
 {proxy}
 "#
     )
@@ -126,7 +133,7 @@ impl Sites {
         for (host, labels) in hosts.all().iter().zip(LABELS) {
             ctl.run(&[&["node", "label", host.name()], labels].concat()).await?;
             for (app, _) in APPS {
-                host.run(&["relupctl", "app", "setup", app]).await?;
+                host.run(&["relupctl", "app", "setup", app, "--proxy", "--close-ports", &ports(app)]).await?;
             }
             host.write(DNS_COMMAND, super::wildcard::SCRIPT)?;
             host.run(&["chmod", "755", DNS_COMMAND]).await?;
