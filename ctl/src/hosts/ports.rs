@@ -1,5 +1,5 @@
 //! Decides which ports of apps to close, so that clients cannot bypass the proxy. Something may depend on the open port
-//! of an existing app, such as Prometheus, so that is closed only on request, or if its site is private.
+//! of an existing app, such as Prometheus, so that is closed only on request, or if the proxy guards its site.
 
 use super::proxy::units_of;
 use relupd_core::spec::AppSpec;
@@ -80,7 +80,7 @@ pub(crate) fn choose(
     host: &PortFacts,
 ) -> Result<Option<BTreeSet<u16>>, Message> {
     let name = app.spec.name.as_str();
-    let stays_open = app.flag.is_none() && !is_private(app.spec) && earlier.is_some_and(BTreeSet::is_empty);
+    let stays_open = app.flag.is_none() && !is_guarded(app.spec) && earlier.is_some_and(BTreeSet::is_empty);
     if app.flag == Some(PortsFlag::Open) || stays_open {
         return Ok(Some(BTreeSet::new()));
     }
@@ -96,7 +96,7 @@ pub(crate) fn choose(
     // A rollback may bring back the earlier ports.
     let wanted = &own | earlier.unwrap_or(&BTreeSet::new());
     let is_harmless = (app.is_new || earlier.is_some()) && !is_used_by_another(name, &own, earlier, host);
-    if is_harmless || is_private(app.spec) || app.flag == Some(PortsFlag::Close) {
+    if is_harmless || is_guarded(app.spec) || app.flag == Some(PortsFlag::Close) {
         return Ok(Some(wanted));
     }
     Err(message!(
@@ -108,10 +108,17 @@ pub(crate) fn choose(
 /// Fails if the site is private in the project's spec or in the cluster's, because its open port would admit everybody.
 pub(crate) fn check_opening(spec: &AppSpec, deployed: &[AppSpec]) -> Result<(), Message> {
     let name = &spec.name;
+    let guarded =
+        Vec::from_iter(deployed.iter().chain([spec]).filter(|app| app.name == *name && is_guarded(app)));
     ensure!(
-        !is_private(spec) && !deployed.iter().any(|app| app.name == *name && is_private(app)),
+        !guarded.iter().any(|app| app.proxy.as_ref().is_some_and(|proxy| proxy.is_private())),
         "cannot open the ports of {name}: its site is private, and clients could bypass the proxy";
         hint: "first remove `proxy.allow` and `proxy.password` from the spec, and run `relupctl app make-public {name}`"
+    );
+    ensure!(
+        guarded.is_empty(),
+        "cannot open the ports of {name}: clients could bypass the proxy, and read its list of domains";
+        hint: "first remove `proxy.domains_from` from the spec, and deploy"
     );
     Ok(())
 }
@@ -123,14 +130,15 @@ pub(crate) fn of_other_site(
     earlier: Option<&BTreeSet<u16>>,
     host: &PortFacts,
 ) -> Option<BTreeSet<u16>> {
-    let own = BTreeSet::from(spec.listen.as_ref().filter(|_| is_private(spec))?.ports);
+    let own = BTreeSet::from(spec.listen.as_ref().filter(|_| is_guarded(spec))?.ports);
     let is_harmless = own.iter().all(|port| *port >= FIRST_UNPRIVILEGED && !DAEMON_PORTS.contains(port))
         && !is_used_by_another(spec.name.as_str(), &own, earlier, host);
     is_harmless.then(|| &own | earlier.unwrap_or(&BTreeSet::new()))
 }
 
-pub(crate) fn is_private(spec: &AppSpec) -> bool {
-    spec.is_behind_proxy() && spec.proxy.as_ref().is_some_and(|proxy| proxy.is_private())
+/// Whether the proxy keeps visitors from all of the site, or from its list of domains.
+pub(crate) fn is_guarded(spec: &AppSpec) -> bool {
+    spec.is_behind_proxy() && spec.proxy.as_ref().is_some_and(|proxy| proxy.guards().is_some())
 }
 
 /// Whether a program other than the app listens on one of these ports that is not closed yet.

@@ -19,12 +19,10 @@ fn private_site(spec: &AppSpec) -> Option<&Proxy> {
     spec.proxy.as_deref().filter(|proxy| proxy.is_private())
 }
 
-/// Fails if the spec is private, and a running instance can be reached without the proxy. This is for a spec that is
+/// Fails if the proxy is to guard the site, and a running instance can be reached without the proxy. This is for a spec that is
 /// applied without a rollout, whose checks would refuse it.
 pub(crate) async fn refuse_open_ports(session: &Session, spec: &AppSpec) -> anyhow::Result<()> {
-    if private_site(spec).is_none() {
-        return Ok(());
-    }
+    let Some(guarded) = spec.proxy.as_deref().and_then(Proxy::guards) else { return Ok(()) };
     let request = v1::CheckOwnPortsRequest { app: spec.name.to_string() };
     let open = match session.audits().check_own_ports(request).await {
         // A new app has no instance. An older daemon cannot confirm the access either, which fails the command.
@@ -33,7 +31,7 @@ pub(crate) async fn refuse_open_ports(session: &Session, spec: &AppSpec) -> anyh
     };
     ensure!(
         open.is_empty(),
-        "nothing was changed: the site of {} is to be private, but the app's own port is open on {}, so clients could \
+        "nothing was changed: with this spec, {guarded}, but the own port of {} is open on {}, so clients could \
          bypass the proxy", spec.name, open.join(", ");
         hint: "run `relupctl setup` in the app's project, which closes it, or make the app listen on 127.0.0.1"
     );

@@ -18,12 +18,10 @@ pub(super) fn is_open(app: &App, me: NodeId) -> Result<bool, Message> {
     Ok(ports_of(&settled).into_iter().any(is_open))
 }
 
-/// A failed check, if this spec would put a private site on an open port.
+/// A failed check, if this spec would put a private site or a list of domains on an open port.
 pub(super) fn check(node: &NodeSettings, app: &App, next: &AppSpec) -> Option<Check> {
     // The spec has the rules that a deploy is about to bring, even while the proxy still serves the earlier ones.
-    if !app.spec.proxy.as_ref().or(next.proxy.as_ref()).is_some_and(|proxy| proxy.is_private()) {
-        return None;
-    }
+    let guarded = app.spec.proxy.as_ref().or(next.proxy.as_ref())?.guards()?;
     let settled = settled_spec(app, node.cluster.me());
     let variables = |spec: &AppSpec| node.resolve(spec).ok().map(|resolved| resolved.environment);
     let mut ports = ports_of(next);
@@ -34,6 +32,7 @@ pub(super) fn check(node: &NodeSettings, app: &App, next: &AppSpec) -> Option<Ch
     sockets.retain(|socket| !socket.is_udp && ports.contains(&socket.address.port()));
     let has_local_proxy = node.node.proxy_listen.is_some_and(|address| address.ip().is_loopback());
     check_own_port(&OwnPortFacts {
+        guarded,
         unclosed,
         listening: sockets.iter().map(|socket| socket.address.ip()).collect(),
         running: settled.as_ref().and_then(variables).unwrap_or_default(),

@@ -81,7 +81,7 @@ pub(crate) async fn dns_state(domain: &str, thumbprint: &str, minds_loops: bool)
     let mut problems = answers.into_iter().filter_map(Result::err);
     let problem = match problems.find(|problem| problem.has_response || !is_reached) {
         Some(problem) => Some(problem.reason),
-        None if minds_loops => cause_of_loop(domain).await,
+        None if minds_loops => cause_of_loop_at(domain, &addresses).await,
         None => None,
     };
     problem.map_or(DnsState::Ready, |problem| DnsState::Elsewhere(problem.line()))
@@ -99,12 +99,15 @@ fn is_local(address: IpAddr) -> bool {
 /// Why visitors get a redirect loop whenever the hosts have a certificate for the domain. `None` if they do not, or if
 /// that is unknown.
 pub(super) async fn cause_of_loop(domain: &str) -> Option<Message> {
-    let addresses = addresses(domain).await;
+    cause_of_loop_at(domain, &addresses(domain).await).await
+}
+
+async fn cause_of_loop_at(domain: &str, addresses: &[IpAddr]) -> Option<Message> {
     if addresses.is_empty() {
         return None;
     }
     // Without a CDN, this request fails until the hosts have a certificate.
-    let response = get(&format!("https://{domain}{SCHEME_PATH}"), domain, &addresses).await.ok()?;
+    let response = get(&format!("https://{domain}{SCHEME_PATH}"), domain, addresses).await.ok()?;
     response.cause_of_loop(domain)
 }
 

@@ -2,8 +2,8 @@
 
 use super::config::{Config, SCRIPT, read_map, script_name, write_map};
 use super::frontend::LOG_SOCKET;
+use super::process;
 use super::site::Site;
-use super::{listed, process};
 use relupd_core::ids::AppName;
 use relupd_core::{Message, message};
 use relupd_sys::durable::{self, blocking, if_found};
@@ -47,11 +47,10 @@ impl Files {
         self.change(move |_| update(&path, text.as_bytes(), 0o644)).await
     }
 
-    /// Writes everything that a configuration refers to.
+    /// Writes what a configuration refers to, except for the listed names.
     pub(super) async fn write_sites(&self, sites: &BTreeMap<AppName, Site>) -> Result<(), Message> {
         let boot =
             write_map(&sites.iter().map(|(app, site)| (app.clone(), site.boot_route.clone())).collect());
-        let has_listed_names = sites.values().any(|site| site.has_listed_names);
         let own = BTreeMap::from_iter(sites.iter().filter(|(_, site)| !site.is_relayed));
         let sites = serde_json::to_vec(&own).expect("it contains only strings");
         let links = [("routes.map", self.routes.clone()), (LOG_SOCKET, self.log_socket.clone())];
@@ -60,11 +59,6 @@ impl Files {
             update(&directory.join(SITES), &sites, MODE)?;
             update(&directory.join("boot.map"), boot.as_bytes(), MODE)?;
             update(&directory.join(script_name()), SCRIPT.as_bytes(), MODE)?;
-            for path in [listed::MAP, listed::CERTIFICATE_LIST].map(|name| directory.join(name)) {
-                if has_listed_names && !path.exists() {
-                    durable::replace(&path, b"", MODE)?;
-                }
-            }
             for (name, target) in links {
                 let link = directory.join(name);
                 if !fs::read_link(&link).is_ok_and(|found| found == target) {
@@ -97,8 +91,11 @@ impl Files {
 
     /// The files whose names end in this text.
     pub(super) async fn with_suffix(&self, suffix: &'static str) -> Result<BTreeSet<String>, Message> {
-        self.change(move |directory| Ok(names_in(directory)?.filter(|name| name.ends_with(suffix)).collect()))
-            .await
+        self.change(move |directory| {
+            fs::create_dir_all(directory)?;
+            Ok(names_in(directory)?.filter(|name| name.ends_with(suffix)).collect())
+        })
+        .await
     }
 
     pub(super) async fn read_certificate(&self, file: &str) -> Result<String, Message> {

@@ -48,6 +48,7 @@ pub(super) const UNIT_SOCKET: &str = "/run/relupd-proxy/master.sock";
 const UNIT_ENABLED: &str = "/etc/systemd/system/multi-user.target.wants/relupd-proxy.service";
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const NAMES_TIMEOUT: Duration = Duration::from_secs(10);
 const WATCHDOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A proxy that is running counts as down only if it has not responded for this long.
@@ -73,6 +74,10 @@ pub(crate) struct HostProxy {
     enrollment: Enrollment,
     /// The host's own sites, and those that it relays.
     served: watch::Sender<Sites>,
+    /// Those of them that have listed names. `None` until the first configuration.
+    listing: watch::Sender<Option<BTreeSet<AppName>>>,
+    /// The apps whose listed names are on disk.
+    names_written: watch::Sender<BTreeSet<AppName>>,
     /// The one that accepts connections, as of the last check.
     worker: watch::Sender<Option<u32>>,
     routes: Arc<Mutex<Routes>>,
@@ -141,6 +146,8 @@ impl HostProxy {
             served: watch::Sender::new(sites.clone()),
             sites: watch::Sender::new(sites),
             relays: watch::Sender::new(None),
+            listing: watch::Sender::new(None),
+            names_written: watch::Sender::default(),
             worker: watch::Sender::new(None),
             gossip: watch::Sender::new(None),
             routes: Arc::new(Mutex::new(Routes::new(routes))),
@@ -173,10 +180,11 @@ impl HostProxy {
             files: self.files.clone(),
             master: Arc::clone(&self.master),
             serves_https: self.serves_https(),
+            written: self.names_written.clone(),
         };
         tasks.spawn_restarting("proxy names", (self.clone(), listed), |(proxy, listed)| async move {
             let report = |problem| proxy.report(|status| status.listed_problem = problem);
-            listed.keep(proxy.served.subscribe(), proxy.worker.subscribe(), report).await;
+            listed.keep(proxy.listing.subscribe(), proxy.worker.subscribe(), report).await;
         });
         let watchdog = Watchdog {
             master: Arc::clone(&self.master),
@@ -491,6 +499,7 @@ impl HostProxy {
         }
         sites.extend(own);
         self.served.send_if_modified(|served| std::mem::replace(served, sites.clone()) != sites);
+        self.write_names(&sites).await;
         let identity = self.identity.borrow().clone();
         if identity.is_none() {
             peers = PeerPlan::default();
@@ -502,6 +511,16 @@ impl HostProxy {
             status.secure_domains = loader.secure_domains();
             status.admission_rules = loader.admission_rules();
         });
+    }
+
+    /// Waits until the listed names are on disk. A worker that started without them would send their requests to the app
+    /// without `domains`. If they cannot be written, the loop that writes them reports why.
+    async fn write_names(&self, sites: &Sites) {
+        let listing = sites.iter().filter(|(_, site)| site.has_listed_names);
+        let apps = BTreeSet::from_iter(listing.map(|(app, _)| app.clone()));
+        self.listing.send_if_modified(|known| known.replace(apps.clone()) != *known);
+        let mut written = self.names_written.subscribe();
+        let _reported = timeout(NAMES_TIMEOUT, written.wait_for(|written| apps.is_subset(written))).await;
     }
 
     fn report(&self, update: impl FnOnce(&mut ProxyStatus)) {

@@ -14,12 +14,16 @@ fn guests(sites: &Sites) -> impl Iterator<Item = (&AppName, &Site)> {
     sites.iter().filter(|(_, site)| !site.proxy.paths.is_empty())
 }
 
+fn domains_acl(app: &AppName, site: &Site) -> Vec<String> {
+    names_acl(&format!("guest.{app}"), "txn.host", &site.proxy.domains)
+}
+
 /// Sets `txn.guest` to the app with the longest prefix of the path. Only requests for a shared domain run Lua.
 pub(super) fn find_guest(sites: &Sites) -> Vec<String> {
     let mut lines = Vec::new();
     let mut prefixes = Vec::new();
     for (app, site) in guests(sites) {
-        let acl = names_acl(&format!("guest.{app}"), "txn.host", &site.proxy.domains);
+        let acl = domains_acl(app, site);
         if acl.is_empty() {
             continue;
         }
@@ -59,6 +63,9 @@ pub(super) fn admit(sites: &Sites) -> Vec<String> {
         let is_owner = |app| format!("{{ var(txn.owner) -m str -- {app} }}");
         lines.extend(sites.iter().filter_map(|(app, site)| access::remove_password(site, &is_owner(app))));
     }
+    // A browser may also send a guest's password to the other paths of the domain.
+    let shared = private.iter().filter(|(app, site)| !domains_acl(app, site).is_empty());
+    lines.extend(shared.filter_map(|(app, site)| access::remove_password(site, &format!("guest.{app}"))));
     if guests(sites).next().is_some() {
         lines.push(format!("http-request set-var(txn.app) var(txn.guest) if {HAS_GUEST}"));
         // The guest gets the path that was matched, so no spelling reaches its routes outside the prefix.
@@ -67,10 +74,11 @@ pub(super) fn admit(sites: &Sites) -> Vec<String> {
     lines
 }
 
-/// A guest's certificates are those of the apps that have its domains.
+/// A guest's certificates are those of the apps that have its domains, or may list them.
 fn has_https(site: &Site, sites: &Sites) -> bool {
     let is_host = |other: &Site| {
-        !site.proxy.paths.is_empty() && site.proxy.domains.iter().any(|domain| other.proxy.serves(domain))
+        let has_domain = || site.proxy.domains.iter().any(|domain| other.proxy.serves(domain));
+        !site.proxy.paths.is_empty() && (other.has_listed_names || has_domain())
     };
     site.proxy.https.is_some() || sites.values().any(|other| other.proxy.https.is_some() && is_host(other))
 }

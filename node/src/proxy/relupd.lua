@@ -240,9 +240,11 @@ end)
 local function decoded(hex) return string.char(tonumber(hex, 16)) end
 
 -- The path as a router reads it: without empty or dot segments, and with letters, digits and -._~ spelled out. An encoded
--- slash stays a part of its segment.
+-- slash stays a part of its segment. A stray % is encoded, so that it forms no new escape with what follows.
 core.register_converters("normal_path", function(path)
-    path = path:gsub("%%(%x%x)", function(hex) return decoded(hex):match("[%w%-._~]") end)
+    path = path:gsub("%%(%x?%x?)", function(hex)
+        return #hex < 2 and "%25" .. hex or decoded(hex):match("[%w%-._~]")
+    end)
     local segments = {}
     for segment in path:gmatch("[^/]+") do
         if segment == ".." then

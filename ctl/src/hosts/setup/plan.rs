@@ -431,7 +431,7 @@ fn add_closed_ports(nodes: &mut [Node], own: Option<&OwnApp<'_>>, others: &[&App
         }
         if let Some(own) = own {
             let name = own.spec.name.to_string();
-            if ports::is_private(own.spec) || selects(own.spec, &node.labels) || wanted.contains_key(&name) {
+            if ports::is_guarded(own.spec) || selects(own.spec, &node.labels) || wanted.contains_key(&name) {
                 match ports::choose(own, wanted.get(&name), host) {
                     Ok(ports) => wanted.extend(ports.map(|ports| (name, ports))),
                     Err(why) => note = Some(why),

@@ -1,6 +1,6 @@
 //! Compares an app's reply with the names that the cluster has.
 
-use super::{GRACE, MAX_NAMES, SpecClaims};
+use super::{ABSENCE_INTERVAL, GRACE, MAX_NAMES, SpecClaims};
 use crate::spec::listed_name;
 use crate::state::ClusterState;
 use crate::state::app::App;
@@ -57,15 +57,16 @@ pub fn listing(state: &ClusterState, app: &App, entries: &[String]) -> Listing {
 /// Whether the listing would change the state. Most do not, and are not proposed.
 #[must_use]
 pub fn is_news(state: &ClusterState, app: &App, listing: &Listing, now: Timestamp) -> bool {
-    let claims = SpecClaims::of(state);
+    let claims = SpecClaims::settled(state);
     let listed = &app.listed;
+    let is_due = now.duration_since(listed.replied_at) >= ABSENCE_INTERVAL;
     let mut names = listed.names.iter();
     listed.failure.is_some()
         || !listing.added.is_empty()
         || listing.refused != listed.refused
         || names.any(|(name, known)| {
             known.absent_since.is_some() != listing.absent.contains(name)
-                || known.absent_since.is_some_and(|since| now.duration_since(since) >= GRACE)
+                || known.absent_since.is_some_and(|since| is_due || now.duration_since(since) >= GRACE)
                 || claims.against(app.name(), name).is_some()
         })
 }

@@ -1,14 +1,31 @@
 //! Compares who can visit a site, and under which names, before and after a change of its spec.
 
 use super::kind::{Risk, RiskKind};
-use crate::message;
 use crate::spec::{AppSpec, Proxy};
+use crate::{Message, message};
 use ipnet::IpNet;
 use std::collections::BTreeSet;
 
-/// The risk of a private site that `after` opens to the public.
+/// The risk of a private site, or of a list of domains, that `after` opens to the public.
 #[must_use]
 pub fn public_site(before: &AppSpec, after: &AppSpec) -> Option<Risk> {
+    let what = opened_site(before, after).or_else(|| opened_list(before, after))?;
+    Some(Risk::new(RiskKind::PublicSite, what))
+}
+
+/// The proxy hides only the path that the spec names, and the release may go on responding at the earlier one.
+fn opened_list(before: &AppSpec, after: &AppSpec) -> Option<Message> {
+    let path = before.proxy.as_ref()?.domains_from.as_ref()?;
+    let is_hidden = after.proxy.as_ref().is_some_and(|proxy| proxy.domains_from.as_ref() == Some(path));
+    (!is_hidden).then(|| {
+        message!(
+            "the path {path} of {} becomes public, because `proxy.domains_from` no longer names it", after.name;
+            hint: "make sure that the app no longer lists its customers' domains there"
+        )
+    })
+}
+
+fn opened_site(before: &AppSpec, after: &AppSpec) -> Option<Message> {
     let keeps_strangers_out = |proxy: &Proxy| proxy.is_private() && wide_key(proxy).is_none();
     let was = before.proxy.as_deref().filter(|proxy| proxy.is_private())?;
     let site = format!("the site of {} becomes public", after.name);
@@ -26,7 +43,7 @@ pub fn public_site(before: &AppSpec, after: &AppSpec) -> Option<Risk> {
             hint: "to keep it private, list only your own networks"
         ),
     };
-    Some(Risk::new(RiskKind::PublicSite, what))
+    Some(what)
 }
 
 /// The key that lets strangers in. A trusted client can claim any address, including an allowed one.
@@ -76,6 +93,17 @@ mod tests {
 
     const PASSWORD: &str = "password = '{{secret.P}}'";
     const OFFICE: &str = "allow = ['203.0.113.0/24']";
+
+    #[test]
+    fn a_list_of_domains_becomes_public_unless_its_path_stays() {
+        let listing = |path: &str| spec(Some(&format!("domains = ['a.org']\ndomains_from = '{path}'")));
+        let plain = spec(Some("domains = ['a.org']"));
+        for after in [&plain, &spec(None), &listing("/other")] {
+            assert!(public_site(&listing("/domains"), after).is_some());
+        }
+        assert!(public_site(&listing("/domains"), &listing("/domains")).is_none());
+        assert!(public_site(&plain, &listing("/domains")).is_none());
+    }
 
     #[test]
     fn a_site_becomes_public_when_no_protection_is_left() {

@@ -94,6 +94,13 @@ impl Proxy {
         !self.allow.is_empty() || self.password_secret.is_some()
     }
 
+    /// What a client could reach at the app's own port, although the proxy keeps visitors from it.
+    #[must_use]
+    pub fn guards(&self) -> Option<&'static str> {
+        let list = self.domains_from.as_ref().map(|_| "the list at `proxy.domains_from` is private");
+        self.is_private().then_some("the site is private").or(list)
+    }
+
     /// Every name that the app claims, starting with its own domains. Empty if it has no domains.
     pub fn names(&self) -> impl Iterator<Item = &String> {
         self.domains.iter().chain(self.redirects.keys()).chain(self.services.keys())

@@ -113,15 +113,20 @@ fn a_name_goes_only_after_a_day_of_successful_replies_without_it() {
     assert_eq!(shop.names(), ["a.org", "b.org", "xn--bcher-kva.example"]);
     assert!(!shop.reply(1, &["b.org", "bücher.example", "a.org"]));
 
-    shop.reply(2, &[]);
-    shop.reply(10, &["b.org"]);
+    for at in 2..=20 {
+        shop.reply(at, if at == 10 { &["b.org"] } else { &[] });
+    }
     shop.change(20, DomainChange::ListFailed { reason: "500".to_owned() });
     shop.reply(100, &[]);
-    assert!(!shop.reply(105, &[]));
+    assert!(!shop.reply(100, &[]));
+    // Two hours count for this gap, in which nobody has polled.
+    for at in 200..=203 {
+        shop.reply(at, &[]);
+    }
     assert_eq!(shop.names().len(), 3);
-    shop.reply(106, &[]);
+    shop.reply(204, &[]);
     assert_eq!(shop.names(), ["b.org"]);
-    shop.change(107, DomainChange::Drop { names: ["b.org".to_owned()].into() });
+    shop.change(205, DomainChange::Drop { names: ["b.org".to_owned()].into() });
     assert_eq!(shop.names(), [] as [&str; 0]);
 }
 

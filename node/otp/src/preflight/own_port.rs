@@ -16,6 +16,8 @@ const SERVER_WORDS: [&str; 6] = ["APP", "HOST", "HTTP", "PHX", "SERVER", "WEB"];
 
 #[derive(Default)]
 pub struct OwnPortFacts {
+    /// Why clients must go through the proxy, as a clause.
+    pub guarded: &'static str,
     /// The app's next ports that setup has not closed on this host.
     pub unclosed: Vec<u16>,
     /// The addresses at which something listens on the app's ports now.
@@ -43,7 +45,8 @@ pub fn check_own_port(facts: &OwnPortFacts) -> Option<Check> {
     }
     let ports = Vec::from_iter(facts.unclosed.iter().map(u16::to_string)).join(", ");
     let reason = format!(
-        "the site is private, but the app's own port is open ({ports}), so clients could bypass the proxy"
+        "{}, but the app's own port is open ({ports}), so clients could bypass the proxy",
+        facts.guarded
     );
     let remedy =
         "run `relupctl setup` in the app's project, which closes it, or make the app listen on 127.0.0.1";
@@ -89,6 +92,7 @@ mod tests {
             BTreeMap::from_iter(text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())))
         };
         OwnPortFacts {
+            guarded: "the site is private",
             unclosed: vec![4000],
             listening: Vec::from_iter(listening.parse::<IpAddr>().ok()),
             running: variables(running),

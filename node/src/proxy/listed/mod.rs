@@ -6,7 +6,6 @@ mod worker;
 
 use super::files::Files;
 use super::master::Master;
-use super::site::Sites;
 use crate::cluster::{Cluster, SecretKeeper};
 use relupd_core::ids::AppName;
 use relupd_core::state::ClusterState;
@@ -17,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 use wanted::WantedNames;
 use worker::LoadedNames;
 
@@ -33,7 +32,9 @@ const CERTIFICATES_PER_PASS: usize = 250;
 
 /// Lets the changes of a busy second share a pass.
 const PAUSE: Duration = Duration::from_millis(500);
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The wait after a failed pass doubles, up to [`INTERVAL`]. Any change ends it.
+const FIRST_RETRY: Duration = Duration::from_secs(2);
 
 /// Certificates expire, and files can go missing.
 const INTERVAL: Duration = Duration::from_mins(2);
@@ -45,41 +46,47 @@ pub(super) struct ListedNames {
     pub(super) files: Files,
     pub(super) master: Arc<Master>,
     pub(super) serves_https: bool,
+    /// The apps whose names are in the files.
+    pub(super) written: watch::Sender<BTreeSet<AppName>>,
 }
 
 /// What a pass depends on: the version of each list that is served, and the current worker.
 type Inputs = (BTreeMap<AppName, u64>, Option<u32>);
 
 impl ListedNames {
-    /// Runs until the member stops. `report` gets the reason why the proxy is not up to date, if any.
+    /// Runs until the member stops. `served` has the apps with listed names, once they are known. `report` gets the reason
+    /// why the proxy is not up to date, if any.
     pub(super) async fn keep(
         &self,
-        mut sites: watch::Receiver<Sites>,
+        mut served: watch::Receiver<Option<BTreeSet<AppName>>>,
         mut workers: watch::Receiver<Option<u32>>,
         report: impl Fn(Option<Message>),
     ) {
         let mut states = self.cluster.states();
         let mut loaded = LoadedNames::default();
         let mut done: Option<Inputs> = None;
+        let mut retry: Option<Duration> = None;
+        let mut due = Instant::now();
         loop {
             let state = states.borrow_and_update().clone();
-            let inputs = (versions(&state, &sites.borrow_and_update()), *workers.borrow_and_update());
-            // A host that has never had such names has no files for them.
-            let is_used = !inputs.0.is_empty() || self.files.directory.join(MAP).exists();
-            if is_used && inputs.1.is_some() && done.as_ref() != Some(&inputs) {
+            let worker = *workers.borrow_and_update();
+            let inputs = served.borrow_and_update().as_ref().map(|apps| (versions(&state, apps), worker));
+            let is_news = inputs != done || due <= Instant::now();
+            if let Some(inputs) = inputs.filter(|_| is_news) {
                 let passed = self.pass(state, &inputs, &mut loaded).await;
-                report(passed.clone().err());
-                done = (passed == Ok(true)).then_some(inputs);
-                sleep(if passed.is_ok() { PAUSE } else { RETRY_INTERVAL }).await;
-                continue;
+                retry = passed.is_err().then(|| retry.map_or(FIRST_RETRY, |last| INTERVAL.min(last * 2)));
+                let wait = if passed == Ok(false) { Duration::ZERO } else { retry.unwrap_or(INTERVAL) };
+                (done, due) = (Some(inputs), Instant::now() + wait);
+                report(passed.err());
+            } else {
+                drop(state);
             }
-            drop(state);
             sleep(PAUSE).await;
             tokio::select! {
                 changed = states.changed() => if changed.is_err() { return },
-                Ok(()) = sites.changed() => {}
+                Ok(()) = served.changed() => {}
                 Ok(()) = workers.changed() => {}
-                () = sleep(INTERVAL) => done = None,
+                () = sleep_until(due), if done.is_some() => {}
             }
         }
     }
@@ -91,13 +98,20 @@ impl ListedNames {
         (apps, worker): &Inputs,
         loaded: &mut LoadedNames,
     ) -> Result<bool, Message> {
-        let (apps, serves_https) = (BTreeSet::from_iter(apps.keys().cloned()), self.serves_https);
-        let wanted = blocking(move || WantedNames::of(state, &apps, serves_https, wall())).await;
+        // A host that has never had such names has no files for them.
+        if apps.is_empty() && !self.files.directory.join(MAP).exists() {
+            return Ok(true);
+        }
+        let apps = BTreeSet::from_iter(apps.keys().cloned());
+        // The configuration waits for the names of a new app, so those go first.
+        let batch = if apps.is_subset(&self.written.borrow()) { CERTIFICATES_PER_PASS } else { 0 };
+        let (served, serves_https) = (apps.clone(), self.serves_https);
+        let wanted = blocking(move || WantedNames::of(state, &served, serves_https, wall())).await;
         let mut on_disk = self.files.with_suffix(SUFFIX).await?;
         let mut problem = None;
         let mut keys = BTreeMap::new();
         let missing = Vec::from_iter(wanted.files().filter(|file| !on_disk.contains(*file)));
-        for &file in missing.iter().take(CERTIFICATES_PER_PASS) {
+        for &file in missing.iter().take(batch) {
             match wanted.pem(file, &self.secrets, &mut keys) {
                 Ok(pem) => {
                     self.files.write_certificate(file, &pem).await?;
@@ -111,18 +125,19 @@ impl ListedNames {
         let map = wanted.map(&usable);
         self.files.write(CERTIFICATE_LIST, usable.iter().map(|file| format!("{file}\n")).collect()).await?;
         self.files.write(MAP, map.clone()).await?;
+        self.written.send_replace(apps);
         if let Some(worker) = worker.filter(|_| wanted.has_apps()) {
             loaded.update(&self.master, &self.files, worker, &usable, map).await?;
         }
         self.files.remove(unused).await?;
         match problem {
             Some(why) => Err(message!("the proxy lacks the certificates of listed domains: {}", why.text)),
-            None => Ok(missing.len() <= CERTIFICATES_PER_PASS),
+            None => Ok(missing.len() <= batch),
         }
     }
 }
 
-fn versions(state: &ClusterState, sites: &Sites) -> BTreeMap<AppName, u64> {
-    let listing = sites.iter().filter(|(_, site)| site.has_listed_names);
-    listing.filter_map(|(app, _)| Some((app.clone(), state.apps.get(app)?.listed.version))).collect()
+fn versions(state: &ClusterState, apps: &BTreeSet<AppName>) -> BTreeMap<AppName, u64> {
+    let version = |app| state.apps.get(app).map_or(0, |app| app.listed.version);
+    apps.iter().map(|app| (app.clone(), version(app))).collect()
 }

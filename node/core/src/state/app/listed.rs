@@ -18,6 +18,8 @@ pub struct ListedDomains {
     pub names: BTreeMap<String, Arc<ListedName>>,
     /// From the last successful reply.
     pub refused: Refusals,
+    /// When a successful reply was last recorded.
+    pub replied_at: Timestamp,
     /// Set while the app does not reply with a list.
     pub failure: Option<ListFailure>,
     /// How often an operator has asked to check the names at once.

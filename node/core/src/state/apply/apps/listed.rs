@@ -1,7 +1,7 @@
 //! Applies changes to the names that an app lists.
 
 use crate::ids::AppName;
-use crate::listed::{GRACE, MAX_NAMES, SpecClaims, orders};
+use crate::listed::{ABSENCE_INTERVAL, GRACE, MAX_NAMES, SpecClaims, orders};
 use crate::state::app::App;
 use crate::state::app::https::KeyId;
 use crate::state::app::listed::{DomainChange, ListFailure, ListedDomains, ListedName, Listing};
@@ -83,15 +83,18 @@ impl ClusterState {
         listing: &Listing,
         at: Timestamp,
     ) -> Result<Vec<String>, Rejection> {
-        let claims = SpecClaims::of(self);
-        let is_taken = |name: &&String| claims.against(app, name).is_some();
+        let (claims, settled) = (SpecClaims::of(self), SpecClaims::settled(self));
+        let is_taken = |name: &&String| settled.against(app, name).is_some();
         let taken = BTreeSet::from_iter(self.app(app)?.listed.names.keys().filter(is_taken).cloned());
-        let free = listing.added.iter().filter(|name| !is_taken(name) && self.app_that_lists(name).is_none());
+        let is_free =
+            |name: &&String| claims.against(app, name).is_none() && self.app_that_lists(name).is_none();
+        let free = listing.added.iter().filter(is_free);
         let added = Vec::from_iter(free.take(MAX_NAMES.saturating_sub(self.listed_names())).cloned());
 
         let listed = Arc::make_mut(&mut self.app_with_list(app)?.listed);
-        let silence =
-            listed.failure.take().map(|failure| at.duration_since(failure.since)).unwrap_or_default();
+        let failed_for = listed.failure.take().map(|failure| at.duration_since(failure.since));
+        let gap = at.duration_since(std::mem::replace(&mut listed.replied_at, at));
+        let silence = failed_for.unwrap_or_default().max(gap - ABSENCE_INTERVAL * 2);
         for (name, known) in &mut listed.names {
             let since =
                 known.absent_since.map_or(at, |since| (since + silence.max(SignedDuration::ZERO)).min(at));
