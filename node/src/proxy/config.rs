@@ -117,7 +117,8 @@ pub(super) fn render(
         lines.extend(peering.sections(sites).iter().map(|(header, lines)| section(header, lines)));
         files.extend(peering.files());
     }
-    for (app, site) in sites.iter().filter(|(_, site)| !site.is_relayed) {
+    // An app that this host only relays has backends too. If it arrives here, its route changes before the configuration.
+    for (app, site) in sites {
         let failover = peering.filter(|_| site.proxy.failover && is_forwarded(app));
         for (name, servers) in backends_of(app, site, &failover.map(Peering::backups).unwrap_or_default()) {
             lines.push(section(&format!("backend {name}"), &servers));

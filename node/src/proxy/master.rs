@@ -120,13 +120,9 @@ impl Master {
         self.ask_worker(worker, &commands.join(&format!("; @!{worker} "))).await
     }
 
-    /// Whether the master process responds, and this worker does not.
-    pub(super) async fn is_silent(&self, worker: u32) -> bool {
-        self.ask(&format!("@!{worker} show version")).await.is_err()
-            && self
-                .processes()
-                .await
-                .is_ok_and(|found| found.is_some_and(|found| found.workers.contains(&worker)))
+    /// Fails if the worker exists, but does not respond.
+    pub(super) async fn ping(&self, worker: u32) -> Result<(), Message> {
+        self.ask(&format!("@!{worker} show version")).await.map(drop)
     }
 
     /// `None` if the proxy is not running.

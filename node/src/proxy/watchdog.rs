@@ -11,17 +11,17 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 const UNIT: &str = "relupd-proxy.service";
 
 /// Each takes about 5 MB, and more with many certificates.
 pub(super) const MAX_OLD_WORKERS: usize = 8;
 
-/// How many commands in a row a worker must ignore, each for five seconds. An old worker gets no visitors, so its
-/// replacement is less urgent than the connections that the others would lose.
-const IGNORED_BY_CURRENT: u32 = 3;
-const IGNORED_BY_OLD: u32 = 12;
+/// How many checks in a row the proxy must ignore, each for five seconds. While it still serves visitors, a restart is
+/// less urgent than the connections that it would end.
+const IGNORED_WITHOUT_VISITORS: u32 = 3;
+const IGNORED_WITH_VISITORS: u32 = 12;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -34,34 +34,62 @@ pub(super) struct Watchdog {
     pub(super) pid_file: PathBuf,
 }
 
+/// The process that has ignored a command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Silent {
+    /// The commands that wait for any frozen worker soon take up all of its connections.
+    Master,
+    CurrentWorker,
+    OldWorker,
+}
+
 impl Watchdog {
-    /// Checks each worker once. Returns the number of old ones.
+    /// Checks each worker once, or until it is clear whether it is frozen. Returns the number of old ones.
     pub(super) async fn check(&self) -> usize {
-        let processes = self.master.processes().await.ok_or_debug("cannot list the proxy's workers");
-        let workers = processes.flatten().unwrap_or_default().workers;
-        for (age, &worker) in workers.iter().enumerate() {
-            if self.is_frozen(worker, age == 0).await {
-                tracing::warn!(worker, "a worker of the proxy is frozen; restarting the proxy");
+        let mut ignored = 0;
+        loop {
+            let silent = match self.responding_workers().await {
+                Ok(workers) => return self.bound(&workers).await,
+                Err(silent) => silent,
+            };
+            ignored += 1;
+            // An overloaded worker may ignore the daemon and still serve, and killing it would only add to the load.
+            let is_frozen = (ignored >= IGNORED_WITH_VISITORS && silent != Silent::CurrentWorker)
+                || (ignored >= IGNORED_WITHOUT_VISITORS && self.ignores_visitors().await);
+            if is_frozen {
+                tracing::warn!("a worker of the proxy is frozen; restarting the proxy");
                 self.kill().await.ok_or_warn("cannot restart the proxy");
                 return 0;
             }
-            if age > MAX_OLD_WORKERS {
-                // Its clients reconnect to the current worker. It exits once its other requests have finished.
-                self.master.end_streams(worker).await.ok_or_debug("cannot end the streams of an old worker");
-            }
         }
-        workers.len().saturating_sub(1)
     }
 
-    /// An overloaded worker may ignore the daemon and still serve, and killing it would only add to the load.
-    async fn is_frozen(&self, worker: u32, is_current: bool) -> bool {
-        for _ in 0..if is_current { IGNORED_BY_CURRENT } else { IGNORED_BY_OLD } {
-            if !self.master.is_silent(worker).await {
-                return false;
+    /// The current worker comes first. A failure takes five seconds, even if the socket refuses the command at once.
+    async fn responding_workers(&self) -> Result<Vec<u32>, Silent> {
+        let pace = sleep(TIMEOUT);
+        let asked = async {
+            let workers =
+                self.master.processes().await.map_err(|_| Silent::Master)?.unwrap_or_default().workers;
+            for (age, &worker) in workers.iter().enumerate() {
+                let silent = if age == 0 { Silent::CurrentWorker } else { Silent::OldWorker };
+                self.master.ping(worker).await.map_err(|_| silent)?;
             }
+            Ok(workers)
         }
-        let ignores_visitors = self.ignores_visitors().await;
-        if is_current { ignores_visitors } else { !ignores_visitors }
+        .await;
+        if asked.is_err() {
+            pace.await;
+        }
+        asked
+    }
+
+    /// Ends the streams of the oldest workers, whose clients then reconnect to the current one. Each exits once its other
+    /// requests have finished. Returns the number of old workers.
+    async fn bound(&self, workers: &[u32]) -> usize {
+        for &worker in workers.iter().skip(1 + MAX_OLD_WORKERS) {
+            self.master.end_streams(worker).await.ok_or_debug("cannot end the streams of an old worker");
+        }
+        workers.len().saturating_sub(1)
     }
 
     async fn ignores_visitors(&self) -> bool {

@@ -10,13 +10,13 @@ use crate::cluster::{Cluster, SecretKeeper};
 use relupd_core::ids::AppName;
 use relupd_core::state::ClusterState;
 use relupd_core::{Message, message};
-use relupd_sys::clock::wall;
+use relupd_sys::clock::{monotonic, sleep_until, wall};
 use relupd_sys::durable::blocking;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 use wanted::WantedNames;
 use worker::LoadedNames;
 
@@ -66,17 +66,17 @@ impl ListedNames {
         let mut loaded = LoadedNames::default();
         let mut done: Option<Inputs> = None;
         let mut retry: Option<Duration> = None;
-        let mut due = Instant::now();
+        let mut due = None;
         loop {
             let state = states.borrow_and_update().clone();
             let worker = *workers.borrow_and_update();
             let inputs = served.borrow_and_update().as_ref().map(|apps| (versions(&state, apps), worker));
-            let is_news = inputs != done || due <= Instant::now();
+            let is_news = inputs != done || due <= Some(monotonic());
             if let Some(inputs) = inputs.filter(|_| is_news) {
                 let passed = self.pass(state, &inputs, &mut loaded).await;
                 retry = passed.is_err().then(|| retry.map_or(FIRST_RETRY, |last| INTERVAL.min(last * 2)));
                 let wait = if passed == Ok(false) { Duration::ZERO } else { retry.unwrap_or(INTERVAL) };
-                (done, due) = (Some(inputs), Instant::now() + wait);
+                (done, due) = (Some(inputs), Some(monotonic() + wait));
                 report(passed.err());
             } else {
                 drop(state);
@@ -86,7 +86,7 @@ impl ListedNames {
                 changed = states.changed() => if changed.is_err() { return },
                 Ok(()) = served.changed() => {}
                 Ok(()) = workers.changed() => {}
-                () = sleep_until(due), if done.is_some() => {}
+                () = sleep_until(due) => {}
             }
         }
     }

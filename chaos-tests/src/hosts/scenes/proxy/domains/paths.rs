@@ -24,6 +24,7 @@ pub(super) async fn play(sites: &Sites) -> anyhow::Result<()> {
         ("/blog%2Fx", "shop /blog%2Fx"),
         ("//blog//a%20b", "blog /blog/a%20b"),
         ("/x/../%62log", "blog /blog"),
+        ("/blog/%%32e%%32e/admin", "blog /blog/%252e%252e/admin"),
         ("/blog/../page", "shop /blog/../page"),
         ("/administrator", "shop /administrator"),
         ("/admin/help/faq", "blog /admin/help/faq"),
