@@ -1,4 +1,4 @@
-//! The app of the single host moves behind the proxy.
+//! A host without a site starts and stops serving every app, and the app of the single host moves behind the proxy.
 
 use super::laptop::{Laptop, PATIENCE, public};
 use crate::checkout::{GREETING, SPEC, quick_spec};
@@ -7,6 +7,25 @@ use crate::wait;
 use anyhow::ensure;
 
 const SETUP: &str = "setup --context single";
+
+pub(super) async fn enroll(host: &ContainerHost, laptop: &Laptop) -> anyhow::Result<()> {
+    for (flag, step, is_enrolled) in
+        [("--proxy", "serve every app", true), ("--no-proxy", "stop proxy", false)]
+    {
+        let command = format!("setup --yes {flag} root@{}", public(host.number()));
+        laptop.says(0, &command, &[step]).await?;
+        let is_recorded = async || {
+            let node = host.run(&["relupctl", "--output", "json", "node", "show", host.name()]).await?;
+            let node: serde_json::Value = serde_json::from_str(&node)?;
+            Ok((node["serves_every_app"] == is_enrolled).then_some(()))
+        };
+        wait::until(&format!("the cluster knows of {flag}"), PATIENCE, is_recorded).await?;
+        let state = host.unit("relupd-proxy", "ActiveState").await?;
+        ensure!((state == "active") == is_enrolled, "after {flag}, the proxy is {state}");
+        laptop.says(0, &command, &["nothing to do"]).await?;
+    }
+    Ok(())
+}
 
 pub(super) async fn play(host: &ContainerHost, laptop: &Laptop) -> anyhow::Result<()> {
     let checkout = &laptop.checkout;

@@ -1,6 +1,7 @@
 //! The workers of the third host's proxy: old ones with a websocket each, and one that has frozen.
 
-use super::cluster::{self, Sites, UNCLAIMED, Visit};
+use super::cluster::{self, Sites, Visit};
+use super::routing::VISITS;
 use crate::hosts::rig::ContainerHosts;
 use crate::hosts::scenes::proxy::app::PATIENCE;
 use crate::hosts::scenes::proxy::client::DOMAIN;
@@ -42,6 +43,8 @@ pub(super) async fn play(hosts: &ContainerHosts, sites: &Sites) -> anyhow::Resul
         Ok((host.try_run(&["test", "-e", &format!("/proc/{frozen}")]).await?.code != 0).then_some(()))
     };
     wait::until("the frozen worker is gone", PATIENCE, is_replaced).await?;
-    sites.wait_for(Visit::to(DOMAIN, "/page"), "shop /page").await?;
-    sites.wait_for(Visit::to(UNCLAIMED, "/page"), "rest /page").await
+    for (visit, app) in VISITS {
+        sites.wait_for(visit, &format!("{app} {}", visit.path)).await?;
+    }
+    Ok(())
 }
