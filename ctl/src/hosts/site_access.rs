@@ -15,8 +15,9 @@ use tonic::Code;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// A list of domains is a private part of any site.
 fn private_site(spec: &AppSpec) -> Option<&Proxy> {
-    spec.proxy.as_deref().filter(|proxy| proxy.is_private())
+    spec.proxy.as_deref().filter(|proxy| proxy.guards().is_some())
 }
 
 /// Fails if the proxy is to guard the site, and a running instance can be reached without the proxy. This is for a spec that is
@@ -66,6 +67,7 @@ fn needs_confirmation(before: Option<&Proxy>, after: &Proxy, is_repeat: bool) ->
         before.allow == after.allow
             && before.trusted == after.trusted
             && before.password_secret == after.password_secret
+            && before.domains_from == after.domains_from
             && before.https.is_some() == after.https.is_some()
     };
     is_repeat || !before.is_some_and(has_same_rules)

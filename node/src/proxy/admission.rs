@@ -13,6 +13,7 @@ pub(super) struct AdmissionRules {
     trusted: BTreeSet<String>,
     has_password: bool,
     has_https: bool,
+    domains_from: Option<String>,
     /// Identifies the version of the password. `None` if no password is accepted.
     salt: Option<String>,
 }
@@ -37,6 +38,7 @@ impl AdmissionRules {
             trusted: proxy.trusted.clone(),
             has_password: proxy.password_secret.is_some(),
             has_https: proxy.https.is_some(),
+            domains_from: proxy.domains_from.clone(),
             salt,
         }
     }

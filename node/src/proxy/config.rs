@@ -1,10 +1,11 @@
 //! Renders HAProxy's configuration. It changes only with the apps and their domains; routes are in maps.
 
-use super::frontend::{self, ENDLESS, SERVICES};
+use super::frontend::{self, SERVICES};
+use super::names::{LISTED_CERTIFICATES, endless};
 use super::peers::Peering;
 use super::site::{Site, Sites};
 use super::syntax::endpoint;
-use super::{listed, tls};
+use super::tls;
 use relupd_core::ids::{AppName, Digest};
 use relupd_core::slots::Slot;
 use std::collections::BTreeMap;
@@ -168,15 +169,10 @@ pub(super) fn backends(app: &AppName, slot: impl Display) -> [String; 2] {
     [requests, streams]
 }
 
-/// The backend for streams that belongs to this one.
-pub(super) fn endless(backend: &str) -> String {
-    format!("{backend}{ENDLESS}")
-}
-
 fn binds(binding: Binding, list: &str, sites: &Sites) -> Vec<String> {
     let mut tls = format!("ssl crt-list {list}");
     if sites.values().any(|site| site.has_listed_names) {
-        tls += &format!(" crt-list \"${{{LISTED_VARIABLE}-{}}}\"", listed::CERTIFICATE_LIST);
+        tls += &format!(" crt-list \"${{{LISTED_VARIABLE}-{LISTED_CERTIFICATES}}}\"");
     }
     tls += " alpn h2,http/1.1";
     if tls::default_certificate(sites).is_none() {

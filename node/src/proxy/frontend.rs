@@ -1,19 +1,15 @@
 //! The rules that each request passes, in their order: find its app, redirect it, admit it, find its route, and forward it.
 
-use super::config::endless;
-use super::peers::FORWARDED;
+use super::names::{FORWARDED, LISTED_MAP, endless};
+use super::paths;
 use super::site::Sites;
 use super::syntax::{self, is_for, is_word, names_acl};
 use super::tls::{self, CHALLENGE_PATH};
-use super::{listed, paths};
 use relupd_core::ids::AppName;
 use relupd_core::spec::{MAX_HOLD, Proxy, is_wildcard};
 
 /// Takes the place of the slot in the route of another service, so that its requests do not count for the app.
 pub(super) const SERVICES: &str = "services";
-
-/// Ends the name of a backend for streams: websockets, event streams and long polls.
-pub(super) const ENDLESS: &str = ".endless";
 
 /// Ends the path of a long poll, to which Phoenix falls back if it cannot open a websocket.
 pub(super) const LONG_POLL: &str = "/longpoll";
@@ -204,7 +200,7 @@ fn find_listed(sites: &Sites) -> Vec<String> {
     let apps = sites.iter().filter(|(_, site)| site.has_listed_names).map(|(app, _)| app.as_str());
     let mut lines = syntax::listed("acl is_listed var(txn.listed),field(1,/) -m str --", apps);
     if !lines.is_empty() {
-        lines.push(format!("http-request set-var(txn.listed) var(txn.host),map_str({})", listed::MAP));
+        lines.push(format!("http-request set-var(txn.listed) var(txn.host),map_str({LISTED_MAP})"));
         lines.push(
             "http-request set-var(txn.app,ifnotset) var(txn.listed),field(1,/) if is_listed".to_owned(),
         );

@@ -65,7 +65,7 @@ async fn an_app_adds_the_same_lines_for_any_number_of_peers_and_none_with_tls() 
 
 /// Prints the figure of docs/internals/benchmarks.md.
 #[tokio::test]
-#[ignore = "a benchmark: run it with --ignored --no-capture"]
+#[ignore = "a benchmark, whose command is in docs/internals/benchmarks.md"]
 async fn cpu_time_to_load() {
     const TURNS: u32 = 40;
     let ticks = || {

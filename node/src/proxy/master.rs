@@ -1,6 +1,6 @@
 //! Talks to HAProxy through its master socket. After a reload, old workers keep their clients, so every worker matters.
 
-use super::frontend::ENDLESS;
+use super::names::ENDLESS;
 use super::peers::offers_variable;
 use relupd_core::ids::NodeId;
 use relupd_core::{Message, message};

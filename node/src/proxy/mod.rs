@@ -20,6 +20,7 @@ mod listed;
 mod listening;
 mod loader;
 mod master;
+mod names;
 mod opened;
 mod password;
 mod paths;

@@ -1,8 +1,8 @@
 //! The part of HAProxy's configuration that connects it to the proxies of other hosts. All apps share it, so it grows with
 //! the number of peers alone. docs/internals/proxy.md gives the reasons for its details.
 
-use super::config::endless;
 use super::frontend::{self, TRIED};
+use super::names::{FORWARDED, endless};
 use super::peer_plan::{Peer, PeerPlan};
 use super::site::Sites;
 use super::syntax::{endpoint, listed};
@@ -12,9 +12,6 @@ use std::net::SocketAddr;
 
 /// The backend that checks whether each peer accepts this proxy's certificate.
 pub(super) const LINKS: &str = "links";
-
-/// The backend for the requests that go to a peer.
-pub(super) const FORWARDED: &str = "forwarded";
 
 /// The frontend that chooses again after a connection has failed, and the server that leads to it.
 const RETRY: &str = "retry";

@@ -1,6 +1,7 @@
 //! Changes the certificates and the maps of a running worker, without a reload.
 
 use super::master::Master;
+use super::names::{LISTED_MAP, LISTED_SUFFIX};
 use relupd_core::{Message, ensure, message};
 use std::collections::BTreeSet;
 
@@ -56,11 +57,11 @@ impl Master {
         worker: u32,
         list: &str,
     ) -> Result<Option<BTreeSet<String>>, Message> {
-        if !self.ask_worker(worker, "show map").await?.contains(super::listed::MAP) {
+        if !self.ask_worker(worker, "show map").await?.contains(LISTED_MAP) {
             return Ok(None);
         }
         let shown = self.ask_worker(worker, &format!("show ssl crt-list {list}")).await?;
-        let words = shown.split_whitespace().filter(|word| word.ends_with(super::listed::SUFFIX));
+        let words = shown.split_whitespace().filter(|word| word.ends_with(LISTED_SUFFIX));
         Ok(Some(words.map(str::to_owned).collect()))
     }
 

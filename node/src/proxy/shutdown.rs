@@ -1,8 +1,8 @@
 //! `relupd drain-proxy`, which runs before systemd stops the proxy and the apps. It does not need the daemon.
 
-use super::frontend::ENDLESS;
 use super::host::UNIT_SOCKET;
 use super::master::Master;
+use super::names::ENDLESS;
 use relupd_core::Message;
 use relupd_core::failover::NOTICE;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Asks apps for the names that they list at `proxy.domains_from`, and records what has changed.
 
 use crate::cluster::Cluster;
-use crate::https::listed::command;
+use crate::https::listed::changes::command;
 use crate::query::{AppQuery, QueryRouter};
 use futures::future::join_all;
 use relupd_core::ids::AppName;
@@ -16,9 +16,12 @@ use relupd_sys::failure::LogFailure as _;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 const INTERVAL: Duration = Duration::from_secs(30);
+
+/// How long a poll waits for the first health check of an instance, as after a change of the spec.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How many instances are asked, one after the other, before a poll has failed.
 const ATTEMPTS: usize = 2;
@@ -36,6 +39,11 @@ pub(crate) fn has_list(app: &App) -> bool {
     let has_remains =
         !app.listed.names.is_empty() || app.listed.refused.count > 0 || app.listed.failure.is_some();
     app.current.is_some() && app.removal.is_none() && (has_key || has_remains)
+}
+
+fn awaits_health(app: &App) -> bool {
+    let health = Vec::from_iter(app.instances.values().map(|instance| instance.healthy));
+    app.running && !health.contains(&Some(true)) && health.contains(&None)
 }
 
 impl ListPoller {
@@ -58,6 +66,9 @@ impl ListPoller {
 
     /// Fails only if it could not record the result, which may be that the app has failed.
     pub(crate) async fn poll(&self, name: &AppName) -> Result<(), Message> {
+        let mut states = self.cluster.states();
+        let is_known = states.wait_for(|state| !state.apps.get(name).is_some_and(awaits_health));
+        let _asked_anyway = timeout(HEALTH_TIMEOUT, is_known).await.is_ok();
         let Some(app) = self.cluster.state().apps.get(name).cloned() else { return Ok(()) };
         let reply = self.ask(&app).await;
         let state = self.cluster.state();

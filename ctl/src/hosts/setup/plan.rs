@@ -390,7 +390,7 @@ fn add_proxy(
         ensure!(
             units.is_empty(),
             "{} needs its proxy, because an app with `[proxy]` selects it", node.host;
-            hint: "first move that app away: change the host's labels with `relupctl node label`, and deploy"
+            hint: "first move that app away: change the host's labels with `relupctl node label NODE KEY=VALUE`, and deploy"
         );
         node.steps.extend((node.facts.proxy_runs || node.facts.is_proxy_enrolled).then_some(Step::StopProxy));
     } else if wanted.is_some() || !units.is_empty() {

@@ -77,7 +77,8 @@ pub fn dropped_domains(before: Option<&Proxy>, after: &AppSpec) -> Vec<String> {
     if let Some(path) = &before.domains_from
         && after.proxy.as_ref().is_none_or(|proxy| proxy.domains_from.is_none())
     {
-        dropped.push(format!("the names listed at {path}"));
+        let when = if after.proxy.is_some() { " (after 24 hours)" } else { "" };
+        dropped.push(format!("the names listed at {path}{when}"));
     }
     dropped
 }

@@ -57,7 +57,9 @@ pub fn listed_name(entry: &str) -> Result<String, &'static str> {
     if entry.contains('*') {
         return Err("it is a wildcard, which only the spec's `domains` can have");
     }
-    name(entry.trim()).ok().filter(|name| name.contains('.')).ok_or("it is not a full domain name")
+    name(entry.trim()).ok().filter(|name| name.contains('.')).ok_or(
+        "it is not a full domain name such as www.example.com; a name has no scheme, port, path, space or underscore",
+    )
 }
 
 pub(super) fn name_or_wildcard(text: &str) -> Result<String, Message> {

@@ -17,7 +17,7 @@ pub(super) fn path(text: &str) -> Result<String, Message> {
     ensure!(
         path.len() <= MAX_LENGTH
             && path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_segment)),
-        "{text:?} is not a path such as \"/blog\"; start with `/`, and use only letters, digits, `-`, `.` and `_` \
+        "{text:?} is not a plain path; start with `/`, and use only letters, digits, `-`, `.` and `_` \
          between slashes, without a host, a query or `*`"
     );
     ensure!(

@@ -3,7 +3,7 @@
 use crate::api::context::ApiContext;
 use crate::api::error::{not_found, refused, unavailable};
 use crate::api::{resolve, view};
-use crate::https::listed::command;
+use crate::https::listed::changes::command;
 use crate::https::reachability;
 use crate::query::AT_ONCE;
 use crate::sites::lists::{ListPoller, has_list};
@@ -110,9 +110,11 @@ pub(super) async fn drop_names(
 
 fn droppable<'s>(apps: &[&'s App], typed: &str) -> Result<(&'s App, String), Status> {
     let name = listed_name(typed).unwrap_or_default();
-    let Some((app, known)) = apps.iter().find_map(|app| Some((*app, app.listed.names.get(&name)?))) else {
+    let mut listing = apps.iter().filter(|app| !view::domains::is_in_spec(app, &name));
+    let Some((app, known)) = listing.find_map(|app| Some((*app, app.listed.names.get(&name)?))) else {
+        let of_app = if let [app] = apps { format!(" of app {}", app.name()) } else { String::new() };
         return Err(not_found(message!(
-            "nothing was dropped: {typed:?} is not a listed domain";
+            "nothing was dropped: {typed:?} is not a listed domain{of_app}";
             hint: "see `relupctl domains`; to remove a domain of a spec, edit the spec and deploy"
         )));
     };

@@ -51,7 +51,7 @@ pub(crate) fn domains(
     for (name, known) in &app.listed.names {
         if let Some(owner) = claims.against(app.name(), name) {
             all.push(refused(name, format!("it belongs to app {owner}")));
-        } else if app.proxy().is_none_or(|proxy| proxy.names().all(|own| own != name)) {
+        } else if !is_in_spec(app, name) {
             let mut domain = base(name, v1::DomainState::Served);
             describe_listed(&mut domain, app, known, &certificates, now);
             all.push(domain);
@@ -59,6 +59,11 @@ pub(crate) fn domains(
     }
     all.extend(app.listed.refused.entries.iter().map(|(name, reason)| refused(name, reason.clone())));
     all
+}
+
+/// Such a name is served whether or not the app lists it.
+pub(crate) fn is_in_spec(app: &App, name: &str) -> bool {
+    app.proxy().is_some_and(|proxy| proxy.names().any(|own| own == name))
 }
 
 fn describe_listed(
@@ -139,14 +144,15 @@ pub(crate) fn list_notes(state: &ClusterState, app: &App, now: Timestamp) -> Vec
             hint: "list fewer names; `relupctl domains {name} --drop-absent` makes room at once for those that are gone"
         ));
     }
-    let absent = Vec::from_iter(listed.names.values().filter_map(|known| known.absent_since));
-    if let Some(first) =
-        absent.iter().min().filter(|_| absent.len() > 1 && absent.len() * 2 > listed.names.len())
-    {
+    let names = Vec::from_iter(listed.names.iter().filter(|(name, _)| !is_in_spec(app, name)));
+    let absent = Vec::from_iter(names.iter().filter_map(|(_, known)| known.absent_since));
+    if let Some(first) = absent.iter().min().filter(|_| absent.len() > 1 && absent.len() * 2 > names.len()) {
+        let has_key = app.proxy().is_some_and(|proxy| proxy.domains_from.is_some());
+        let check = if has_key { "check the app's list" } else { "its spec has no `proxy.domains_from`" };
         notes.push(message!(
             "app {name} no longer lists {} of its {} domains, and relupd drops the first at {}",
-            absent.len(), listed.names.len(), (*first + GRACE).strftime("%F %TZ");
-            hint: "check the app's list; if it is right, run `relupctl domains {name} --drop-absent`"
+            absent.len(), names.len(), (*first + GRACE).strftime("%F %TZ");
+            hint: "{check}; if that is right, run `relupctl domains {name} --drop-absent`"
         ));
     }
     let is_failing = |known: &ListedName| {

@@ -1,6 +1,6 @@
 //! Checks where listed names point, and asks the CA whether their certificates should be renewed early.
 
-use super::{command, until_changed, version};
+use super::changes::{command, until_changed, version};
 use crate::https::acme::Ca;
 use crate::https::issuer::Issuer;
 use crate::https::reachability;

@@ -1,7 +1,7 @@
 //! Orders the certificates of listed names. An order is not recorded until it ends, so the next leader starts it again.
 
+use super::changes::{command, until_changed, version};
 use super::checks::record_dns;
-use super::{command, until_changed, version};
 use crate::https::acme::{Ca, Setback, SetbackKind};
 use crate::https::issuer::{Issuer, usable_chain};
 use futures::StreamExt as _;

@@ -6,6 +6,7 @@ mod worker;
 
 use super::files::Files;
 use super::master::Master;
+use super::names::{LISTED_CERTIFICATES, LISTED_MAP, LISTED_SUFFIX};
 use crate::cluster::{Cluster, SecretKeeper};
 use relupd_core::ids::AppName;
 use relupd_core::state::ClusterState;
@@ -19,13 +20,6 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use wanted::WantedNames;
 use worker::LoadedNames;
-
-/// Each line has a name and its app, followed by `/https` if the name has a certificate.
-pub(super) const MAP: &str = "listed.map";
-pub(super) const CERTIFICATE_LIST: &str = "listed.certificates";
-
-/// Ends the name of each certificate's file.
-pub(super) const SUFFIX: &str = ".listed";
 
 /// A host that gets thousands of certificates at once serves the first ones, and every name, in the meantime.
 const CERTIFICATES_PER_PASS: usize = 250;
@@ -99,7 +93,7 @@ impl ListedNames {
         loaded: &mut LoadedNames,
     ) -> Result<bool, Message> {
         // A host that has never had such names has no files for them.
-        if apps.is_empty() && !self.files.directory.join(MAP).exists() {
+        if apps.is_empty() && !self.files.directory.join(LISTED_MAP).exists() {
             return Ok(true);
         }
         let apps = BTreeSet::from_iter(apps.keys().cloned());
@@ -107,7 +101,7 @@ impl ListedNames {
         let batch = if apps.is_subset(&self.written.borrow()) { CERTIFICATES_PER_PASS } else { 0 };
         let (served, serves_https) = (apps.clone(), self.serves_https);
         let wanted = blocking(move || WantedNames::of(state, &served, serves_https, wall())).await;
-        let mut on_disk = self.files.with_suffix(SUFFIX).await?;
+        let mut on_disk = self.files.with_suffix(LISTED_SUFFIX).await?;
         let mut problem = None;
         let mut keys = BTreeMap::new();
         let missing = Vec::from_iter(wanted.files().filter(|file| !on_disk.contains(*file)));
@@ -123,11 +117,19 @@ impl ListedNames {
         let (usable, unused): (BTreeSet<_>, BTreeSet<_>) =
             on_disk.into_iter().partition(|file| wanted.has(file));
         let map = wanted.map(&usable);
-        self.files.write(CERTIFICATE_LIST, usable.iter().map(|file| format!("{file}\n")).collect()).await?;
-        self.files.write(MAP, map.clone()).await?;
+        self.files
+            .write(LISTED_CERTIFICATES, usable.iter().map(|file| format!("{file}\n")).collect())
+            .await?;
+        self.files.write(LISTED_MAP, map.clone()).await?;
         self.written.send_replace(apps);
         if let Some(worker) = worker.filter(|_| wanted.has_apps()) {
-            loaded.update(&self.master, &self.files, worker, &usable, map).await?;
+            let updated = loaded.update(&self.master, &self.files, worker, &usable, map).await;
+            // A reload may have replaced the worker. Its successor gets a pass of its own.
+            if updated.is_err()
+                && self.master.processes().await?.and_then(|found| found.current()) == Some(worker)
+            {
+                updated?;
+            }
         }
         self.files.remove(unused).await?;
         match problem {

@@ -1,7 +1,7 @@
 //! The listed names and certificates that the cluster wants a proxy to serve.
 
-use super::SUFFIX;
 use crate::cluster::SecretKeeper;
+use crate::proxy::names::LISTED_SUFFIX;
 use crate::proxy::syntax::is_word;
 use jiff::Timestamp;
 use relupd_core::Message;
@@ -34,8 +34,8 @@ impl WantedNames {
             let mut names = Vec::new();
             for (name, known) in app.listed.names.iter().filter(|(name, _)| is_word(name)) {
                 let certificate = known.valid_certificate(now).filter(|_| has_https);
-                let file =
-                    certificate.map(|valid| format!("{}{SUFFIX}", Digest::of(valid.leaf.as_bytes()).short()));
+                let file = certificate
+                    .map(|valid| format!("{}{LISTED_SUFFIX}", Digest::of(valid.leaf.as_bytes()).short()));
                 files.extend(file.clone().map(|file| (file, (app.name().clone(), name.clone()))));
                 names.push((name.clone(), file));
             }

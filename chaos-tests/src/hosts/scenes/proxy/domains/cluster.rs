@@ -1,5 +1,6 @@
 //! The scene's apps, and how it talks to them.
 
+use super::dns_command;
 use crate::artifacts::Samples;
 use crate::hosts::rig::ContainerHosts;
 use crate::hosts::scenes::proxy::app::{self, BASE, PATIENCE, RESTARTED};
@@ -26,6 +27,17 @@ pub(super) const DNS_COMMAND: &str = "/usr/local/bin/dns-record";
 
 /// The CA's limit leaves 50 orders for listed names.
 pub(super) const ORDER_LIMIT: u32 = 60;
+
+/// Each visit, and the app that must get it.
+pub(super) const VISITS: [(Visit<'static>, &str); 7] = [
+    (Visit::to(DOMAIN, "/page"), "shop"),
+    (Visit::to(TENANT, "/page"), "shop"),
+    (Visit::to(STAGING, "/page").with_password_of("staging"), "staging"),
+    (Visit::to(DOMAIN, "/blog/post"), "blog"),
+    (Visit::to(STAGING, "/blog").with_password_of("staging"), "blog"),
+    (Visit::to(DOMAIN, "/admin").with_password_of("admin"), "admin"),
+    (Visit::to(UNCLAIMED, "/page"), "rest"),
+];
 
 /// Each app, and the label that selects its hosts.
 const APPS: [(&str, &str); 5] =
@@ -135,10 +147,10 @@ impl Sites {
             for (app, _) in APPS {
                 host.run(&["relupctl", "app", "setup", app, "--proxy", "--close-ports", &ports(app)]).await?;
             }
-            host.write(DNS_COMMAND, super::wildcard::SCRIPT)?;
+            host.write(DNS_COMMAND, dns_command::SCRIPT)?;
             host.run(&["chmod", "755", DNS_COMMAND]).await?;
         }
-        ctl.run_with_input(&["secrets", "set", "shop", "DNS_TOKEN"], super::wildcard::FAILS).await?;
+        ctl.run_with_input(&["secrets", "set", "shop", "DNS_TOKEN"], dns_command::FAILS).await?;
         for app in ["staging", "admin"] {
             ctl.run_with_input(&["secrets", "set", app, "DOOR"], &password(app)).await?;
         }
@@ -158,7 +170,7 @@ impl Sites {
         futures::future::try_join_all(first).await?;
         let sites = Self { trust: Trust::new(&ca.roots()?)?, ca, addresses };
         sites.list(hosts, "[]")?;
-        for (visit, app) in super::routing::VISITS.into_iter().filter(|(visit, _)| visit.name != TENANT) {
+        for (visit, app) in VISITS.into_iter().filter(|(visit, _)| visit.name != TENANT) {
             sites.wait_for(visit, &format!("{app} {}", visit.path)).await?;
         }
         Ok(sites)

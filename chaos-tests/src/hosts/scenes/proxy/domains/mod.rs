@@ -1,6 +1,7 @@
 //! Five apps on three hosts with different labels: any name at any host, paths, listed domains and wildcards.
 
 mod cluster;
+mod dns_command;
 mod listed;
 mod paths;
 mod routing;

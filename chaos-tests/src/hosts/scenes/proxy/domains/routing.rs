@@ -13,17 +13,6 @@ use anyhow::{Context as _, ensure};
 use futures::{SinkExt as _, StreamExt as _};
 use tokio_tungstenite::tungstenite::Message;
 
-/// Each visit, and the app that must get it.
-pub(super) const VISITS: [(Visit<'static>, &str); 7] = [
-    (Visit::to(DOMAIN, "/page"), "shop"),
-    (Visit::to(TENANT, "/page"), "shop"),
-    (Visit::to(STAGING, "/page").with_password_of("staging"), "staging"),
-    (Visit::to(DOMAIN, "/blog/post"), "blog"),
-    (Visit::to(STAGING, "/blog").with_password_of("staging"), "blog"),
-    (Visit::to(DOMAIN, "/admin").with_password_of("admin"), "admin"),
-    (Visit::to(UNCLAIMED, "/page"), "rest"),
-];
-
 pub(super) async fn check_features(hosts: &ContainerHosts, sites: &Sites) -> anyhow::Result<()> {
     let (ctl, relay) = (hosts.ctl(0)?, sites.addresses[2]);
     sites.expect(Visit::to(STAGING, "/page"), "401").await?;

@@ -1,7 +1,6 @@
 //! Visitors that keep requesting every name at every host, and never retry.
 
-use super::cluster::Sites;
-use super::routing::VISITS;
+use super::cluster::{Sites, VISITS};
 use futures::future::join_all;
 use std::time::Duration;
 use tokio::sync::watch;

@@ -1,6 +1,7 @@
-//! A wildcard certificate by DNS-01. The DNS command only logs its arguments, and the scene sets the record late.
+//! A wildcard certificate by DNS-01. The scene, and not the DNS command, sets the record late.
 
 use super::cluster::{Sites, TENANT, Visit, wait_for_domain};
+use super::dns_command::{FAILS, HANGS, WORKS};
 use crate::hosts::rig::ContainerHosts;
 use crate::hosts::scenes::proxy::app::{self, PATIENCE};
 use crate::hosts::scenes::proxy::client::DOMAIN;
@@ -8,19 +9,6 @@ use crate::hosts::scenes::proxy::https::ca::TestCa;
 use crate::wait;
 use anyhow::ensure;
 use std::time::Duration;
-
-/// The values of the secret, which tell the command what to do.
-pub(super) const FAILS: &str = "token-that-fails";
-const HANGS: &str = "token-that-hangs";
-const WORKS: &str = "token-that-works";
-
-pub(super) const SCRIPT: &str = r#"#!/bin/sh
-case $1-$DNS_TOKEN in
-    present-*fails) echo "the provider rejects $DNS_TOKEN" >&2; exit 3 ;;
-    present-*hangs) exec sleep 1234 ;;
-    *works) echo "$(id -un) $*" >>"$DATA/dns.log" ;;
-esac
-"#;
 
 /// A CA that was asked earlier would find no record, and fail the order.
 const PROPAGATION: Duration = Duration::from_secs(6);

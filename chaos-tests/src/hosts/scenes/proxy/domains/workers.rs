@@ -1,7 +1,6 @@
 //! The workers of the third host's proxy: old ones with a websocket each, and one that has frozen.
 
-use super::cluster::{self, Sites, Visit};
-use super::routing::VISITS;
+use super::cluster::{self, Sites, VISITS, Visit};
 use crate::hosts::rig::ContainerHosts;
 use crate::hosts::scenes::proxy::app::PATIENCE;
 use crate::hosts::scenes::proxy::client::DOMAIN;
