@@ -153,9 +153,10 @@ impl TestCa {
         });
         let [urls, window] =
             [(urls, "/dir"), (window, "/ari/")].map(|(body, path)| respond(200, &body, RETRY_AFTER, path));
+        // Pebble can deadlock if it handles two requests at once.
         let config = format!(
             "listen ca\n mode http\n bind {ADDRESS}:443 ssl crt api.pem\n timeout tarpit 10m\n {rule}\n {urls}\n {window}\n \
-             server pebble 127.0.0.1:14000 ssl verify none\n"
+             server pebble 127.0.0.1:14000 ssl verify none maxconn 1\n"
         );
         fs::write(self.directory.join("front.cfg"), config)?;
         let program = haproxy().context("haproxy is not installed; run `deploy/setup.sh integration`")?;
