@@ -161,12 +161,6 @@ pub(super) async fn proxy_check(
     let instance = app.instances.get(&node.cluster.me());
     let settled = instance.and_then(|instance| app.deployed_settings(instance.settled.as_ref()?.settings));
     let is_behind_proxy = settled.is_some_and(AppSpec::is_behind_proxy);
-    let is_bound = is_behind_proxy || proxy.is_listening();
-    let unbound = match node.node.proxy_listen {
-        _ if is_bound => Vec::new(),
-        Some(address) => vec![address],
-        None => [80, 443].map(|port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))).to_vec(),
-    };
     let seen = instance.and_then(|instance| instance.observed.as_ref());
     let is_down = seen.is_none_or(|seen| seen.running == Running::Down);
     let vm = open.erlang(app.name()).map(|erlang| erlang.app_vm.clone());
@@ -185,6 +179,13 @@ pub(super) async fn proxy_check(
         }
         Ok(others)
     });
+    // This follows the listing, because the proxy may take its ports for another app at any time.
+    let is_bound = is_behind_proxy || proxy.has_taken_ports().await;
+    let unbound = match node.node.proxy_listen {
+        _ if is_bound => Vec::new(),
+        Some(address) => vec![address],
+        None => [80, 443].map(|port| SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))).to_vec(),
+    };
     let available = proxy.check_available().await;
     let found = check_proxy(&ProxyFacts { available, unbound, app: address, others, is_behind_proxy });
     if matches!(found.result, CheckResult::Failed { .. }) {

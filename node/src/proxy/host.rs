@@ -420,6 +420,11 @@ impl HostProxy {
         self.status.borrow().is_listening
     }
 
+    /// Like [`Self::is_listening`], but waits for a configuration that is being loaded.
+    pub(crate) async fn has_taken_ports(&self) -> bool {
+        self.is_listening() || self.loader.lock().await.is_listening()
+    }
+
     /// Checks that an app could move behind the proxy on this host.
     pub(crate) async fn check_available(&self) -> Result<(), Message> {
         process::installed()?;
