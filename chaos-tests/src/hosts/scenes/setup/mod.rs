@@ -40,7 +40,7 @@ pub async fn play(hosts: &mut ContainerHosts, show: Show) -> anyhow::Result<Vec<
     through_tunnel(hosts, &laptop).await?;
     show.confirmed("push, logs and the console work through ssh");
     ci::play(hosts, &laptop, show).await?;
-    proxy::enroll(&hosts.all()[3], &laptop).await?;
+    proxy::enroll(&hosts.all()[2], &laptop).await?;
     show.confirmed("a host starts and stops serving every app");
     fail_over(hosts, &laptop).await?;
     show.confirmed("the tunnel fails over, and a revoked certificate is refused until setup replaces it");
