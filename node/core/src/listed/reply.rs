@@ -1,6 +1,7 @@
 //! Compares an app's reply with the names that the cluster has.
 
-use super::{ABSENCE_INTERVAL, GRACE, MAX_NAMES, SpecClaims};
+use super::claims::SpecClaims;
+use super::limits::{ABSENCE_INTERVAL, GRACE, MAX_NAMES};
 use crate::spec::listed_name;
 use crate::state::ClusterState;
 use crate::state::app::App;
