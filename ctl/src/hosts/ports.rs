@@ -221,6 +221,17 @@ mod tests {
     }
 
     #[test]
+    fn the_ports_of_an_app_that_lists_domains_are_closed_and_stay_so() {
+        let text =
+            "name = 'shop'\nproxy = { ports = [4000], domains = ['a.org'], domains_from = '/domains' }";
+        let spec = relupd_core::spec::parse(text).unwrap();
+        let app = OwnApp { spec: &spec, is_new: false, flag: None };
+        let closed = choose(&app, Some(&BTreeSet::new()), &PortFacts::default()).unwrap();
+        assert_eq!(closed, Some(BTreeSet::from([4000])));
+        assert!(check_opening(&spec, &[]).unwrap_err().text.contains("list of domains"));
+    }
+
+    #[test]
     fn ports_are_closed_only_while_the_table_is_loaded() {
         let files = "/etc/relupd/ports/shop2.nft:add element inet relupd_ports closed { 4001,4002 }";
         let ports = BTreeSet::from([4001, 4002]);

@@ -105,3 +105,24 @@ pub(super) fn hide(sites: &Sites) -> Vec<String> {
     }
     lines
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proxy::site::HashedPassword;
+    use relupd_core::spec::Proxy;
+
+    #[test]
+    fn the_password_of_a_guest_is_removed_on_its_whole_domain_after_it_was_checked() {
+        let proxy = Proxy {
+            domains: ["a.org".to_owned()].into(),
+            paths: ["/admin".to_owned()].into(),
+            password_secret: Some("DOOR".to_owned()),
+            ..Proxy::default()
+        };
+        let password = Some(HashedPassword { salt: "00".to_owned(), digest: "11".to_owned() });
+        let lines = admit(&[("admin".parse().unwrap(), Site { proxy, password, ..Site::default() })].into());
+        let position = |part: &str| lines.iter().position(|line| line.contains(part)).unwrap();
+        assert!(position("status 401") < position("del-header authorization if guest.admin {"));
+    }
+}

@@ -1,6 +1,7 @@
 //! The names that apps list, their orders, and the hosts that serve apps which they do not run.
 
-use super::world::{AppSpec, World, app, node, parse};
+use super::proposals::propose;
+use super::world::{AppSpec, Misbehaviour, World, app, node, parse};
 use jiff::{SignedDuration, Timestamp};
 use relupd_core::clock::Monotonic;
 use relupd_core::failover;
@@ -161,6 +162,30 @@ fn a_spec_beats_a_list_and_the_first_list_beats_the_second() {
     );
     assert_eq!(refused["x.blog.org"], "it belongs to app blog");
     assert_eq!(shop.0.state.apps[&blog].listed.refused.entries["a.org"], "app shop has listed it first");
+}
+
+#[test]
+fn a_deploy_that_claims_a_listed_name_drops_it_only_if_it_completes() {
+    let blog: AppName = "blog".parse().unwrap();
+    for completes in [false, true] {
+        let mut shop = Shop(World::settled(2, spec("shop", "domains = ['shop.org']")));
+        let listing = spec("blog", "domains = ['blog.org']\ndomains_from = '/domains'");
+        shop.0.apply(Command::ApplyApp { spec: listing }).unwrap();
+        let is_listed = |shop: &mut Shop| {
+            shop.reply_of(&blog, 0, &["a.org"]);
+            shop.0.state.app_that_lists("a.org").is_some()
+        };
+        assert!(is_listed(&mut shop));
+
+        let plan = propose(&mut shop.0, &spec("shop", "domains = ['shop.org', 'a.org']"), None).unwrap();
+        let rollout = shop.0.start_plan(plan).unwrap();
+        assert!(is_listed(&mut shop));
+        if !completes {
+            shop.0.misbehave.insert((node(1), "upgrade"), Misbehaviour::Fails);
+        }
+        shop.0.run(rollout);
+        assert_eq!(is_listed(&mut shop), !completes);
+    }
 }
 
 #[test]
