@@ -54,7 +54,8 @@ release() {
         rebar3 tar
     done
     release 1.1.0
-    echo '{"1.1.0", [{"1.0.0", []}], [{"1.0.0", []}]}.' |
+    # A relup that changes the manifest is hot only with an `apply`. This app reads it for each request, so any will do.
+    echo '{"1.1.0", [{"1.0.0", [{apply, {erlang, node, []}}]}], [{"1.0.0", [{apply, {erlang, node, []}}]}]}.' |
         tee _build/default/lib/shop/ebin/shop.appup >_build/default/rel/shop/lib/shop-1.1.0/ebin/shop.appup
     rebar3 relup --relname shop --relvsn 1.1.0 --upfrom 1.0.0
     rebar3 tar
