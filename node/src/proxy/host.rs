@@ -362,7 +362,7 @@ impl HostProxy {
         routed
     }
 
-    /// With `frees_ports`, returns once the proxy has given up its ports, if this was its last app. Otherwise it goes on
+    /// With `frees_ports`, returns once the proxy has released its ports, if this was its last app. Otherwise it keeps
     /// serving the apps of other hosts.
     pub(super) async fn remove(&self, app: &AppName, frees_ports: bool) -> Result<(), Message> {
         let mut routes = self.routes.lock().await;

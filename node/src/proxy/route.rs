@@ -161,7 +161,7 @@ impl AppRoute {
         let is_maintenance = app.maintenance.is_some();
         let is_offered =
             !is_maintenance && app.running && (spec.has_failover() || failover::is_forwarded(&state, app));
-        // A host that the app leaves goes on serving its visitors, like any host without it.
+        // A host that the app leaves keeps serving its visitors, like any host without it.
         let forwards = is_offered && (spec.has_failover() || app.ends_on(me));
         for Failover { offers, forwards_to } in [&mut route.failover, &mut after_boot.failover] {
             offers.take_if(|_| !is_offered);

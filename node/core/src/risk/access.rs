@@ -13,7 +13,7 @@ pub fn public_site(before: &AppSpec, after: &AppSpec) -> Option<Risk> {
     Some(Risk::new(RiskKind::PublicSite, what))
 }
 
-/// The proxy hides only the path that the spec names, and the release may go on responding at the earlier one.
+/// The proxy hides only the path that the spec names, and the release may still respond at the earlier one.
 fn opened_list(before: &AppSpec, after: &AppSpec) -> Option<Message> {
     let path = before.proxy.as_ref()?.domains_from.as_ref()?;
     let is_hidden = after.proxy.as_ref().is_some_and(|proxy| proxy.domains_from.as_ref() == Some(path));
