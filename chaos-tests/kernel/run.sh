@@ -81,7 +81,6 @@ environment.PORT = "{{app.port}}"
 environment.DATA = "/var/lib/relupd-app/$1"
 health = { start_grace = "5m", check = [{ http = "http://127.0.0.1:{{app.port}}/health", timeout = "60s" }] }
 upgrade = { restart = "overlap", bake = "1s" }
-proxy.failover = true
 ${2:-}
 TOML
 }

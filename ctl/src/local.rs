@@ -112,7 +112,6 @@ impl Local {
             }
             let nested = [
                 ("build", "host"),
-                ("health", "restart_after"),
                 ("health", "restart_stuck"),
                 ("upgrade", "canary_bake"),
                 ("upgrade", "gates"),
@@ -133,14 +132,14 @@ impl Local {
                 }
             }
             // Phoenix rejects the websockets of pages from any other host.
-            if spec.contains_key("proxy")
-                && let Some(host) = spec.get_mut("environment").and_then(|all| all.get_mut("PHX_HOST"))
-            {
-                *host = "localhost".into();
+            let sets_host = spec.get("environment").is_some_and(|all| all.get("PHX_HOST").is_some());
+            if spec.contains_key("proxy") && (sets_host || has_phoenix(project)) {
+                spec = merged(spec, toml! { environment.PHX_HOST = "localhost" });
             }
             let own = toml! {
                 root = root
                 distribution.mode = "off"
+                health.restart_after = "never"
                 health.interval = "1s"
                 health.unhealthy_after = 10
                 upgrade.bake = "3s"
@@ -237,6 +236,13 @@ impl Local {
     }
 }
 
+fn has_phoenix(project: &Project) -> bool {
+    let has_it = |file| {
+        fs::read_to_string(project.directory().join(file)).is_ok_and(|text| text.contains(":phoenix,"))
+    };
+    ["mix.exs", "mix.lock"].into_iter().any(has_it)
+}
+
 /// Makes an app that is behind the proxy serve directly, on the port of slot a.
 fn without_proxy(selected: Selected) -> anyhow::Result<Selected> {
     if !selected.spec.is_behind_proxy() {
@@ -244,6 +250,14 @@ fn without_proxy(selected: Selected) -> anyhow::Result<Selected> {
     }
     let Some(port) = selected.spec.listen.as_ref().map(|listen| listen.ports[0]) else { return Ok(selected) };
     let mut table: Table = selected.text.parse()?;
+    // relupd sets these only behind the proxy.
+    let environment = selected.spec.environment;
+    if !environment.values().any(|value| value.contains("app.port")) {
+        table = merged(toml! { environment.PORT = "{{app.port}}" }, table);
+    }
+    if environment.contains_key("PHX_HOST") {
+        table = merged(toml! { environment.PHX_SERVER = "true" }, table);
+    }
     table.remove("proxy");
     if let Some(Value::Table(upgrade)) = table.get_mut("upgrade") {
         upgrade.remove("restart");
@@ -252,7 +266,7 @@ fn without_proxy(selected: Selected) -> anyhow::Result<Selected> {
     let text = Regex::new(r"\{\{\s*app\.port\s*\}\}")?
         .replace_all(&table.to_string(), port.to_string())
         .into_owned();
-    Ok(Selected { spec: relupd_core::spec::parse(&text)?, text, build: selected.build })
+    Ok(Selected { spec: relupd_core::spec::read(&text)?, text, build: selected.build })
 }
 
 /// Sends SIGTERM to the process, and returns once it has exited.

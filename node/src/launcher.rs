@@ -13,7 +13,8 @@ use relupd_host::service::foreign;
 use relupd_host::service::job::JobUnit;
 use relupd_host::service::systemd::TEXT_VARIABLE;
 use relupd_otp::launcher::{
-    ask, boot, copy_files, dumps, erlexec, evaluate, identity, inspect, leftovers, render, tls_check,
+    ask, boot, copy_files, dumps, erlexec, evaluate, holdings, identity, inspect, leftovers, render,
+    tls_check,
 };
 use relupd_otp::root::layout::Layout;
 use std::ffi::OsString;
@@ -67,7 +68,10 @@ pub enum Command {
     /// Test whether TLS distribution works with a release's OTP
     #[command(hide = true)]
     CheckTls(tls_check::TlsCheckArgs),
-    /// List the sockets and files that an app's VM has open
+    /// List the data files and variables of an app's VM
+    #[command(hide = true)]
+    Holdings(holdings::HoldingsArgs),
+    /// List the sockets and files that an app's VM exposes
     #[command(hide = true)]
     Inspect(inspect::InspectArgs),
     /// List the libraries that were replaced since an app loaded them
@@ -152,6 +156,7 @@ impl Command {
             Self::Evaluate(args) => evaluate::evaluate(&args)?,
             Self::Identify(args) => identity::identify(&args)?,
             Self::CheckTls(args) => tls_check::check_tls(&args, &members()?)?,
+            Self::Holdings(args) => holdings::print(&args).map_err(|error| causes(&error))?,
             Self::Inspect(args) => inspect::inspect(&args).map_err(|error| causes(&error))?,
             Self::Libraries(args) => libraries::print_libraries(&args)?,
             Self::Postmortem(args) => dumps::postmortem(&args)?,

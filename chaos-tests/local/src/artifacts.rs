@@ -235,3 +235,11 @@ pub const CLUSTERED_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../clu
 pub async fn clustering_libraries() -> anyhow::Result<PathBuf> {
     Ok(build(CLUSTERED_SOURCES, &Path::new(SHARED).join("clusters")).await?.join("vendor"))
 }
+
+/// A Mix project with local data, which needs [`sqlite_driver`].
+pub const LEDGER_SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../sample/ledger");
+
+/// The directory `vendor`, with the Erlang application `sqlite3`.
+pub async fn sqlite_driver() -> anyhow::Result<PathBuf> {
+    Ok(build(LEDGER_SOURCES, &Path::new(SHARED).join("ledger")).await?.join("vendor"))
+}

@@ -122,11 +122,27 @@ impl Checkout {
         Ok(file.set_modified(file.metadata()?.modified()? + std::time::Duration::from_secs(1))?)
     }
 
+    /// Adds these lines of TOML to the spec, or replaces the values that it has for their keys.
+    pub fn set_keys(&self, lines: &str) -> anyhow::Result<()> {
+        let mut spec = fs::read_to_string(self.directory.join(SPEC))?.parse()?;
+        merge(&mut spec, lines.parse()?);
+        self.write(SPEC, &spec.to_string())
+    }
+
     /// Changes a [`quick_spec`] with the first of these ports to restart as `init`'s spec for a web app does.
     pub fn overlap_behind_proxy(&self, ports: [u16; 2]) -> anyhow::Result<()> {
         let spec = fs::read_to_string(self.directory.join(SPEC))?;
         let spec = spec.replace(&format!("{}\"", ports[0]), "{{app.port}}\"");
         self.write(SPEC, &format!("{spec}upgrade.restart = 'overlap'\nproxy.ports = {ports:?}\n"))
+    }
+}
+
+pub fn merge(spec: &mut toml::Table, keys: toml::Table) {
+    for (name, value) in keys {
+        match (spec.get_mut(&name), value) {
+            (Some(toml::Value::Table(section)), toml::Value::Table(keys)) => merge(section, keys),
+            (_, value) => drop(spec.insert(name, value)),
+        }
     }
 }
 

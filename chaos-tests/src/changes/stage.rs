@@ -158,6 +158,9 @@ impl Stage {
         let libraries =
             self.toolchain.libraries().map(|path| format!("LD_LIBRARY_PATH = \"{}\"", path.display()));
         let bake = if upgrade.contains("bake") { "" } else { "bake = \"200ms\"" };
+        // A change that keeps state is meant to show what that does.
+        let stateful = if upgrade.contains("stateful") { "" } else { "\nstateful = \"hot\"" };
+        let bake = format!("{bake}{stateful}");
         let spec = format!(
             r#"name = "{APP}"
 root = "{directory}/n1/opt/{APP}"

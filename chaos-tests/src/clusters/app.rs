@@ -119,25 +119,17 @@ impl ClusteredApp {
     /// The three nodes share a machine, so each needs its own address and root. The gates, the bakes and the health checks stay as they are.
     fn fit_spec_to_loopback(&self, ports: [u16; 2]) -> anyhow::Result<()> {
         let directory = self.cluster.directory().display();
-        let root = format!("root = '{directory}/{{{{node.name}}}}/opt/{}'", self.name);
-        let environment = format!(
-            "[environment]\nLANG = 'C.UTF-8'\nLISTEN_IP = '{{{{node.address}}}}'\nQUOTES = '{}'\nTABLE = '{directory}/table'",
-            self.quotes
-        );
-        self.checkout.edit(SPEC, "keep =", &format!("{root}\nkeep ="))?;
-        self.checkout.edit(SPEC, "[environment]", &environment)?;
         self.checkout.edit(SPEC, "127.0.0.1", "{{node.address}}")?;
         // Messages arrive while a VM boots, which would make their handlers start-up code and rule out a hot deploy.
         // So would a member of Ra that is still starting when the record of a slow boot ends.
-        let handlers = "safe_modules = ['Chat.Message', 'Chat.Presence', 'Chat.Stock', 'Chat.Topic', 'Chat.User', \
-                        'Tally.Router', 'ra_server_proc']";
-        self.checkout.edit(SPEC, "[upgrade]", &format!("[upgrade]\n{handlers}"))?;
-        self.checkout.edit(SPEC, "[proxy]", &format!("[proxy]\nports = {ports:?}"))?;
-        self.checkout.edit(
-            SPEC,
-            "[distribution]",
-            &format!("[distribution]\nport = {}", self.distribution[0]),
-        )
+        self.checkout.set_keys(&format!(
+            "root = '{directory}/{{{{node.name}}}}/opt/{}'
+             environment = {{ LISTEN_IP = '{{{{node.address}}}}', QUOTES = '{}', TABLE = '{directory}/table' }}
+             proxy.ports = {ports:?}
+             distribution.port = {}
+             upgrade.safe_modules = ['Chat.Message', 'Chat.Presence', 'Chat.Stock', 'Chat.Topic', 'Chat.User', 'Tally.Router', 'ra_server_proc']",
+            self.name, self.quotes, self.distribution[0]
+        ))
     }
 
     /// Changes the text of the front page, so that the next build is a new release.

@@ -10,12 +10,8 @@ use std::fs;
 use std::path::Path;
 
 /// Makes relupd wait for health as the playbook does: it polls without a pause, and continues at the first success.
-const WITHOUT_WAITS: [(&str, &str); 4] = [
-    (r#"canary_bake = "30s""#, r#"canary_bake = "0s""#),
-    (r#"bake = "5s""#, r#"bake = "0s""#),
-    (r#"interval = "2s""#, "interval = \"200ms\"\nhealthy_after = 1"),
-    ("unhealthy_after = 2", "unhealthy_after = 20"),
-];
+const WITHOUT_WAITS: &str =
+    "upgrade.bake = '0s'\nhealth = { interval = '200ms', healthy_after = 1, unhealthy_after = 20 }";
 
 /// Where `relupctl deploy` builds it.
 pub(super) const RELEASE: &str = "_build/relupd/rel/hello";
@@ -38,16 +34,10 @@ impl LargeApp {
         );
         checkout.shell(&generate).await?;
         checkout.expect(0, "init").await?;
-        checkout.edit(
-            SPEC,
-            r#"tcp = "127.0.0.1:{{app.port}}""#,
-            r#"http = "http://127.0.0.1:{{app.port}}/health""#,
-        )?;
+        checkout.set_keys("health.check = [{ http = 'http://127.0.0.1:{{app.port}}/health' }]")?;
         let default_spec = fs::read_to_string(checkout.directory.join(SPEC))?;
         ensure!(default_spec.contains("[[task]]") && default_spec.contains("[proxy]"), "{default_spec}");
-        for (default, quick) in WITHOUT_WAITS {
-            checkout.edit(SPEC, default, quick)?;
-        }
+        checkout.set_keys(WITHOUT_WAITS)?;
         checkout.commit("Greet visitors").await?;
         Ok(Self { checkout, default_spec })
     }

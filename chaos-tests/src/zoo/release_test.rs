@@ -174,6 +174,7 @@ impl ReleaseTest<'_> {
             r#"name = "{name}"
 root = "/opt/{name}"
 user = "{name}"
+distribution.mode = "release"
 
 [nodes]
 labels = {{ role = "web" }}

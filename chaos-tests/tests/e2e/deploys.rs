@@ -289,11 +289,9 @@ async fn a_new_rebar3_project_with_versions_from_git_is_built_on_another_host() 
     let module = "apps/hello/src/hello.erl";
     checkout.write(module, "-module(hello).\n-export([text/0]).\n-record(r, {a = one}).\ntext() -> (id(#r{}))#r.a.\nid(R) -> persistent_term:get(r, R).\n").unwrap();
     assert!(!checkout.expect(0, "init").await.unwrap().contains("lacks"));
-    let own = format!("{}\nbuild.host = 'builder'\nkeep", root(&test));
-    checkout.edit(SPEC, "[health]", "[health]\ninterval = '100ms'").unwrap();
-    checkout.edit(SPEC, "keep", &own).unwrap();
-    checkout.edit(SPEC, "canary_bake = \"30s\"", "").unwrap();
-    checkout.edit(SPEC, "bake = \"5s\"", "bake = \"0s\"").unwrap();
+    let own =
+        format!("{}\nbuild.host = 'builder'\nhealth.interval = '100ms'\nupgrade.bake = '0s'", root(&test));
+    checkout.set_keys(&own).unwrap();
     says(&checkout, 1, "deploy --yes", &["a build on builder needs a git commit"]).await;
     checkout.commit("Begin").await.unwrap();
     checkout.shell("git tag 2.0.0").await.unwrap();

@@ -64,6 +64,7 @@ mod selectors;
 mod services;
 mod settings;
 mod shipping;
+mod storage;
 mod support;
 mod tasks;
 mod upgrades;

@@ -3,6 +3,8 @@
 use super::assets::has_digest;
 use crate::output::human;
 use crate::project::git::Git;
+use relupd_core::message;
+use relupd_core::risk::{Risk, RiskKind};
 use relupd_release::Digest;
 use relupd_release::manifest::{EntryKind, Manifest};
 use std::collections::BTreeSet;
@@ -17,7 +19,12 @@ const OF_TOOLS: [&str; 8] =
 const SHOWN: usize = 5;
 
 /// `output` is what the build wrote, and `began` is when it started.
-pub(super) fn note(project: &Path, output: &Path, release: &Manifest, began: SystemTime) -> Option<String> {
+pub(super) fn files(
+    project: &Path,
+    output: &Path,
+    release: &Manifest,
+    began: SystemTime,
+) -> BTreeSet<PathBuf> {
     let shipped = BTreeSet::from_iter(release.entries().iter().filter_map(|entry| match entry.kind {
         EntryKind::File { size, digest, .. } => Some((entry.path.file_name(), size, digest)),
         EntryKind::Symlink { .. } | EntryKind::Directory => None,
@@ -44,12 +51,12 @@ pub(super) fn note(project: &Path, output: &Path, release: &Manifest, began: Sys
             files.insert(relative);
         }
     }
-    text(&files)
+    files
 }
 
 /// Files and whole directories, including those in submodules.
 fn ignored_paths(repository: &Path) -> Vec<PathBuf> {
-    // Git fails outside a repository. The list is only for a note.
+    // Git fails outside a repository.
     let list = |options| Git(repository).files(options).unwrap_or_default();
     let mut paths = list(&["--others", "--ignored", "--exclude-standard", "--directory"]);
     for submodule in list(&["--cached"]) {
@@ -73,11 +80,15 @@ fn is_generated(path: &Path) -> bool {
         || (text.contains("priv/static/") && is_asset)
 }
 
-fn text(files: &BTreeSet<PathBuf>) -> Option<String> {
+pub(crate) fn risk(files: &BTreeSet<PathBuf>) -> Option<Risk> {
     let names = Vec::from_iter(files.iter().take(SHOWN).map(|file| file.display().to_string())).join(", ");
     let more = if files.len() > SHOWN { ", ..." } else { "" };
     (!files.is_empty()).then(|| {
-        format!("note: the release has {} that git ignores: {names}{more}", human::count(files.len(), "file"))
+        let what = message!(
+            "the release has {} that git ignores, which may be private: {names}{more}", human::count(files.len(), "file");
+            hint: "move such files out of the project, or list them in `build.ships` if the app needs them"
+        );
+        Risk::new(RiskKind::IgnoredFiles, what)
     })
 }
 

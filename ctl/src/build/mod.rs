@@ -3,13 +3,14 @@
 //! Everything between a checkout and a release that is ready for `transfer` belongs here.
 
 mod assets;
-mod ignored;
+pub(crate) mod ignored;
 mod output;
 mod recipe;
 pub(crate) mod remote;
 pub(crate) mod reuse;
 mod step;
 mod uncommitted;
+pub(crate) mod variables;
 
 use crate::connection::{Session, Target, answer};
 use crate::error::Context as _;
@@ -22,12 +23,19 @@ use crate::transfer::push::Offer;
 use relupd_core::{bail, ensure};
 use relupd_proto::api::v1;
 use remote::{Machine, Needs};
+use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 use step::Step;
 use tokio::process::Command;
 
-pub(crate) async fn run(project: &Project, selected: &Selected, session: &Session) -> anyhow::Result<Offer> {
+/// A build on this machine does not get the `variables` that the app gets at run time.
+pub(crate) async fn run(
+    project: &Project,
+    selected: &Selected,
+    variables: &BTreeSet<String>,
+    session: &Session,
+) -> anyhow::Result<Offer> {
     let Selected { spec, build, .. } = selected;
     let (with, directory, recipe) = recipe::choose(project, build, spec.release.as_str())?;
     // A release keeps its files' modes, and the app's user does not own them.
@@ -41,7 +49,7 @@ pub(crate) async fn run(project: &Project, selected: &Selected, session: &Sessio
         commit.as_ref().map_err(|error| anyhow::anyhow!("a build on {host} needs a git commit: {error}"))?;
         remote::build(machine, &directory, &recipe, &step, session).await?
     } else {
-        build_here(&directory, &recipe, &step).await?
+        build_here(&directory, &recipe, variables, &step).await?
     };
     step.end();
     if let (Ok(before), Ok(after), None) = (&commit, Git(&directory).head(), &machine)
@@ -60,11 +68,10 @@ pub(crate) async fn run(project: &Project, selected: &Selected, session: &Sessio
     }
     let mut offer = Offer::of_file(output.clone()).await?;
     offer.manifest = assets::without_deleted(&offer.manifest, &offer.asset_lists)?;
-    if machine.is_none()
-        && let Some(note) =
-            ignored::note(&directory, &output, &offer.manifest, only_one.metadata()?.modified()?)
-    {
-        session.format.note(note);
+    if machine.is_none() {
+        offer.ignored_files =
+            ignored::files(&directory, &output, &offer.manifest, only_one.metadata()?.modified()?);
+        offer.ignored_files.retain(|file| !build.ships.iter().any(|listed| file.starts_with(listed)));
     }
     // The builder's toolchain was checked before the build.
     if machine.is_none_or(|machine| machine.as_builder.is_none()) {
@@ -115,10 +122,18 @@ async fn machine<'a>(
 }
 
 /// Returns the archive or directory that the build wrote.
-async fn build_here(directory: &Path, recipe: &Recipe, step: &Step) -> anyhow::Result<PathBuf> {
+async fn build_here(
+    directory: &Path,
+    recipe: &Recipe,
+    variables: &BTreeSet<String>,
+    step: &Step,
+) -> anyhow::Result<PathBuf> {
     let before = output::record(directory, recipe).await?;
     let mut command = Command::new("sh");
     command.args(["-e", "-c", &recipe.script]).current_dir(directory);
+    for name in variables {
+        command.env_remove(name);
+    }
     let recorder = uncommitted::OutputRecorder::start(directory);
     step.run_logged(command).await?;
     drop(recorder);

@@ -7,7 +7,6 @@ use crate::connection::{Session, answer, stored_spec};
 use crate::project::git::Git;
 use crate::project::{Project, Selected};
 use crate::transfer::push::available_manifest;
-use relupd_core::spec::to_toml;
 use relupd_proto::api::v1;
 
 /// The deployed release, if the checkout has its sources and only settings are new. In doubt, the project is built.
@@ -54,7 +53,7 @@ async fn has_new_settings(session: &Session, selected: &Selected, app: &v1::App)
             return None;
         }
     };
-    if to_toml(&stored) != to_toml(&selected.spec) {
+    if stored.entries() != selected.spec.entries() {
         return Some(true);
     }
     let pending =

@@ -7,7 +7,7 @@ use relupd_core::{Message, message};
 /// Parses the spec that the cluster has sent for this app. The daemon has already accepted it, so an error means that this
 /// relupctl is too old. A caller must not continue as if the app did not exist.
 pub(crate) fn parse(app: &str, text: &str) -> Result<AppSpec, Message> {
-    spec::parse(&spec::respell(text)).map_err(|errors| {
+    spec::read(&spec::respell(text)).map_err(|errors| {
         let problems = Vec::from_iter(errors.problems.iter().map(describe));
         let version = env!("CARGO_PKG_VERSION");
         message!(

@@ -21,7 +21,7 @@ pub(crate) struct RemoveArgs {
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Remove the node without draining it, and even if the cluster would lose its quorum
+    /// Remove the node without draining it, and even if the cluster would lose its quorum, or an app its data
     #[arg(long)]
     force: bool,
     /// Drain the node even if an app has no other host or healthy instance, or fewer than `min_healthy`

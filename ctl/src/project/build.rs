@@ -17,8 +17,10 @@ pub(crate) struct Build {
     /// The toolchain on the cluster's builder. Other builds ignore it, and `packages` too.
     pub(crate) image: Option<String>,
     pub(crate) packages: Vec<String>,
-    /// The names of this machine's variables that a build on another machine gets.
+    /// The names of this machine's variables that a build gets, even on another machine, or if the app has them too.
     pub(crate) secrets: Vec<String>,
+    /// The files and directories that a release may have although git ignores them.
+    pub(crate) ships: Vec<String>,
 }
 
 impl Build {

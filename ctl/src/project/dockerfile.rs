@@ -1,10 +1,27 @@
-//! Finds the image in which a Dockerfile builds the release.
+//! Finds the image in which a Dockerfile builds the release, and the packages that it installs.
 
 use super::tool::Tool;
 use regex::{Captures, Regex};
-use std::collections::BTreeMap;
+use relupd_core::spec::check_package;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) const NAMES: [&str; 2] = ["Dockerfile", "Containerfile"];
+
+/// What the Dockerfile of any release installs, because a slim image lacks it.
+const ORDINARY: [&str; 12] = [
+    "build-essential",
+    "ca-certificates",
+    "curl",
+    "git",
+    "libncurses5",
+    "libncurses6",
+    "libsctp1",
+    "libssl3",
+    "libstdc++6",
+    "locales",
+    "openssl",
+    "tini",
+];
 
 struct Stage {
     name: String,
@@ -51,6 +68,25 @@ pub(super) fn base_image(dockerfile: &str, tool: Tool) -> Result<String, String>
             None => return Ok(base.clone()),
         }
     }
+}
+
+/// The Debian packages that the build needs, and those of the last stage, which runs the app. It leaves out what any
+/// host or builder has.
+pub(crate) fn packages(dockerfile: &str) -> [Vec<String>; 2] {
+    let install =
+        Regex::new(r"\bapt(?:-get)?\s+(?:-\S+\s+)*install\s+([^;&|]+)").expect("the pattern is a constant");
+    let installed_by = |stages: &[Stage]| {
+        let lists = stages.iter().flat_map(|stage| &stage.steps).flat_map(|step| install.captures_iter(step));
+        let words =
+            lists.filter_map(|groups| groups.get(1)).flat_map(|list| list.as_str().split_whitespace());
+        let names = words.map(|word| word.split_once('=').map_or(word, |(name, _)| name));
+        let own =
+            BTreeSet::from_iter(names.filter(|name| check_package(name).is_ok() && !ORDINARY.contains(name)));
+        Vec::from_iter(own.into_iter().map(str::to_owned))
+    };
+    let stages = stages(dockerfile);
+    let (building, running) = stages.split_at(stages.len().saturating_sub(1));
+    [installed_by(building), installed_by(running)]
 }
 
 fn stages(dockerfile: &str) -> Vec<Stage> {

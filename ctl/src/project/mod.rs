@@ -224,7 +224,7 @@ impl Project {
                 table.remove("build").map(Build::of).transpose().context("[build]")?.unwrap_or_default();
             let is_unchanged = table == self.table && self.default_context.is_none();
             let text = if is_unchanged { self.text.clone() } else { toml::to_string(&table)? };
-            let spec = spec::parse(&text).map_err(|mut errors| {
+            let spec = spec::read(&text).map_err(|mut errors| {
                 // The lines of a generated text would mislead.
                 if !is_unchanged {
                     errors.problems.iter_mut().for_each(|problem| problem.line = None);

@@ -42,6 +42,8 @@ pub(crate) struct Offer {
     pub(crate) cookie: Option<Vec<u8>>,
     /// The content of each of Phoenix's `cache_manifest.json`, by directory. Empty for a release in another cluster.
     pub(crate) asset_lists: BTreeMap<String, Vec<u8>>,
+    /// For a release that was built here: the files in it that git ignores, and that nobody has asked for.
+    pub(crate) ignored_files: BTreeSet<PathBuf>,
     build: v1::BuildInfo,
     files: Files,
 }
@@ -74,6 +76,7 @@ impl Offer {
                 platform,
                 cookie,
                 asset_lists: std::mem::take(&mut found.asset_lists),
+                ignored_files: BTreeSet::new(),
                 build: found.finish(),
                 files: Files::Archive(source),
             })
@@ -117,6 +120,7 @@ impl Offer {
             platform,
             cookie,
             asset_lists: BTreeMap::new(),
+            ignored_files: BTreeSet::new(),
             build,
             files: Files::Cluster(Box::new(session)),
         })

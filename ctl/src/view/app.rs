@@ -67,5 +67,13 @@ pub(crate) fn app_text(app: &v1::App, verbose: bool) -> String {
     } else {
         instances_text("node", |instance| instance.node_name.as_str(), &app.instances, verbose)
     };
-    format!("{head}\n\n{nodes}\n\nspec:\n{}", relupd_core::spec::respell(&app.spec).trim())
+    let derived = derived_text(&app.derived).map(|text| format!("\n\nderived:\n{text}")).unwrap_or_default();
+    format!("{head}\n\n{nodes}{derived}\n\nspec:\n{}", relupd_core::spec::respell(&app.spec).trim())
+}
+
+/// A line for each value, with its reason. `None` if there is none.
+pub(crate) fn derived_text(values: &[v1::DerivedValue]) -> Option<String> {
+    let line =
+        |v1::DerivedValue { key, value, reason }: &v1::DerivedValue| format!("  {key} = {value}: {reason}");
+    (!values.is_empty()).then(|| Vec::from_iter(values.iter().map(line)).join("\n"))
 }

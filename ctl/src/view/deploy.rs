@@ -14,6 +14,8 @@ pub(crate) struct Preview {
     pub(crate) plan: Option<v1::Plan>,
     /// The keys in which the spec differs from the applied one.
     pub(crate) changed_keys: Vec<String>,
+    /// The values that relupd chooses differently than before.
+    pub(crate) derived: Vec<v1::DerivedValue>,
     /// The names that the proxy no longer serves with the new spec.
     pub(crate) dropped_domains: Vec<String>,
     pub(crate) warnings: Vec<String>,
@@ -23,7 +25,7 @@ pub(crate) struct Preview {
 
 /// `app` is the app before the deploy.
 pub(crate) fn preview(
-    Preview { plan, changed_keys, dropped_domains, warnings, risks, .. }: &Preview,
+    Preview { plan, changed_keys, derived, dropped_domains, warnings, risks, .. }: &Preview,
     app: Option<&v1::App>,
     verbose: bool,
 ) -> String {
@@ -58,9 +60,17 @@ pub(crate) fn preview(
         }
         (None, _) => vec!["Nothing to do: this release and spec are deployed".to_owned()],
     };
-    if !changed_keys.is_empty() {
-        lines.push(format!("spec changes: {}", changed_keys.join(", ")));
+    let is_derived = |key: &str| {
+        derived.iter().any(|one| {
+            key.starts_with(&one.key)
+                || key.strip_prefix("secret.").is_some_and(|name| one.key == format!("environment.{name}"))
+        })
+    };
+    let written = Vec::from_iter(changed_keys.iter().map(String::as_str).filter(|key| !is_derived(key)));
+    if !written.is_empty() {
+        lines.push(format!("spec changes: {}", written.join(", ")));
     }
+    lines.extend(super::app::derived_text(derived).map(|text| format!("relupd sets:\n{text}")));
     lines.extend(risks::dropped_domains(dropped_domains));
     lines.extend(warnings.iter().map(|warning| format!("warning: {}", with_hints(warning))));
     lines.extend(risks::lines(risks));

@@ -38,6 +38,10 @@ pub(crate) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
         parts.extend(methods_text(&plan.steps, verbose));
         parts.extend(plan_nodes::holds_and_gaps(plan));
         parts.extend(reasons_text(&plan.steps, verbose));
+        let restarts = plan.steps.iter().any(|step| step.method() == v1::Method::Restart);
+        if restarts && !plan.against_overlap.is_empty() {
+            parts.push(format!("no overlap, because {}", plan.against_overlap));
+        }
         parts.extend(tasks(plan));
         parts.extend(super::migrations::plan_text(plan));
         if !plan.leaving.is_empty() {
@@ -255,10 +259,11 @@ pub(crate) fn verdict(plan: &v1::Plan) -> String {
     }
 }
 
-pub(crate) fn tasks(v1::Plan { tasks, .. }: &v1::Plan) -> Option<String> {
+pub(crate) fn tasks(v1::Plan { tasks, task_mode, .. }: &v1::Plan) -> Option<String> {
     let count = human::count(tasks.len(), "task");
-    (!tasks.is_empty())
-        .then(|| format!("{count} will run on one node before any upgrade: {}", tasks.join(", ")))
+    // A 0.6.0 daemon does not say where.
+    let place = if task_mode.is_empty() { "on one node" } else { task_mode };
+    (!tasks.is_empty()).then(|| format!("{count} will run {place} before any upgrade: {}", tasks.join(", ")))
 }
 
 /// Whether any of the node's current checks has this result.

@@ -65,6 +65,7 @@ pub use diff::library_modules::ModuleChange;
 pub use diff::modules::changed_modules;
 pub use diff::summary::ReleaseDiff;
 pub use diff::supervisors::{Children, SupervisorChange};
+pub use diff::tasks::changes_task;
 pub use diff::test_boot::start_alike;
 pub use holders::{Candidate, Place};
 pub use libraries::{Store, is_platform, platform_applications};

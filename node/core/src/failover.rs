@@ -100,11 +100,12 @@ pub fn site_hosts<'s>(state: &'s ClusterState, app: &'s App) -> impl Iterator<It
 
 /// The nodes whose proxies serve the app although they do not run it, or soon will not.
 pub fn relays<'s>(state: &'s ClusterState, app: &'s App) -> impl Iterator<Item = &'s NodeRecord> {
-    let keeps_app = |node: &NodeRecord| {
+    let selects = app.selection();
+    let keeps_app = move |node: &NodeRecord| {
         let instance = app.instances.get(&node.id);
         // The nodes of a first deploy settle only after its commit is decided.
         let is_installed = |own: &Instance| own.settled.is_some() || own.must_revert_or_commit();
-        node.carries(&app.spec.placement) && instance.is_some_and(|own| !own.leaves && is_installed(own))
+        selects(node) && instance.is_some_and(|own| !own.leaves && is_installed(own))
     };
     let is_served = app.proxy().is_some() && app.current.is_some() && app.removal.is_none();
     state.present_nodes().filter(move |node| is_served && node.runs_proxy && !keeps_app(node))
@@ -113,7 +114,7 @@ pub fn relays<'s>(state: &'s ClusterState, app: &'s App) -> impl Iterator<Item =
 /// Whether the app's requests may pass between hosts. Otherwise its proxies need no ports for each other.
 #[must_use]
 pub fn is_forwarded(state: &ClusterState, app: &App) -> bool {
-    app.proxy().is_some_and(|proxy| proxy.failover) || relays(state, app).next().is_some()
+    app.has_failover() || relays(state, app).next().is_some()
 }
 
 /// For two positions in a ring of this size.

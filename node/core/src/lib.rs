@@ -32,6 +32,7 @@ pub mod site;
 pub mod slots;
 pub mod spec;
 pub mod state;
+pub mod storage;
 pub mod stuck;
 pub mod toml_reader;
 pub mod words;

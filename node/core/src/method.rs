@@ -107,6 +107,7 @@ impl Situation {
     #[must_use]
     pub fn of_restart(app: &App, from: Option<SettingsId>, next: &AppSpec) -> Self {
         let may_overlap = app.spec.upgrade.overlap.is_some()
+            && app.against_any_overlap().is_none()
             && from.is_some_and(|from| app.against_overlap(from, next).is_none());
         Self {
             vm: if from.is_some() { Vm::Usable } else { Vm::NotInstalled },

@@ -176,7 +176,7 @@ impl Replacer {
 }
 
 fn is_stuck_alone(facts: &ReplacementFacts<'_>) -> bool {
-    facts.app.spec.restart_stuck && facts.is_stuck && facts.healthy_peers.is_empty()
+    facts.is_stuck && facts.healthy_peers.is_empty() && facts.app.restarts_stuck()
 }
 
 /// A rollout judges the instances that it has changed, and must see them fail.

@@ -165,6 +165,8 @@ pub fn spec() -> AppSpec {
         min_healthy: None,
         restart_stuck: false,
         authors: Arc::default(),
+        derived: None,
+        data: None,
         memory_max: None,
         distribution: Box::default(),
         listen: None,
@@ -282,6 +284,7 @@ pub fn rollout<const N: usize>(phase: Phase, steps: [Step; N]) -> Rollout {
         failing_first: false,
         watches_peers: false,
         spec_restored: None,
+        task_mode: Default::default(),
         tasks: vec![],
     }
 }
@@ -309,6 +312,7 @@ pub fn cluster_with(rollout: Rollout) -> ClusterState {
         late_crashes: Vec::new(),
         site_failure: None,
         stuck_replacement: None,
+        learned: Default::default(),
         spec_trial: None,
         maintenance: None,
         https: Arc::default(),

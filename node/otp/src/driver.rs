@@ -82,6 +82,7 @@ pub struct ErlangDriver {
     committer: Arc<Committer>,
     restorer: Arc<Restorer>,
     pub hot_checks: Arc<HotChecks>,
+    pub data_checks: Arc<DataChecks>,
 }
 
 impl ErlangDriver {
@@ -172,6 +173,7 @@ impl ErlangDriver {
             observer,
             instance,
             files,
+            data_checks: data,
             store,
             traffic,
             checks,

@@ -2,6 +2,7 @@
 
 pub mod audit;
 pub mod configuration;
+pub mod data;
 pub mod driver;
 mod error;
 pub mod helper;

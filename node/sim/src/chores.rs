@@ -106,6 +106,15 @@ impl Chore {
                     change: Box::new(HttpsChange::SetOwn { chain, key }),
                 })
             }
+            Self::SetSecret if state.format >= Format::OF_0_7 && state.next.event.is_multiple_of(3) => {
+                let name = "GENERATED".to_owned();
+                state.fenced(Command::SetGeneratedSecret {
+                    app,
+                    name,
+                    value: vec![1],
+                    keys: state.authority.sealed_keys.clone(),
+                })
+            }
             // Sealed for the voters only, as if the other nodes had joined since.
             Self::SetSecret => state.fenced(Command::SetSecret {
                 app,
@@ -167,6 +176,9 @@ impl Chore {
             Self::RevokeOperator => Command::RevokeOperator { name },
             Self::ReportIncident if state.format >= Format::OF_0_7 && state.next.event.is_multiple_of(2) => {
                 Command::SetRunsProxy { node: host, runs_proxy: !state.nodes.get(&host)?.runs_proxy }
+            }
+            Self::ReportIncident if state.format >= Format::OF_0_7 && state.next.event.is_multiple_of(3) => {
+                Command::ReportLostName { node: host, app, name: "scheduler".to_owned() }
             }
             Self::TestWebhook if state.format >= Format::OF_0_7 && state.next.event.is_multiple_of(2) => {
                 Command::ChangeDomains { app, change: Box::new(DomainChange::Refresh) }

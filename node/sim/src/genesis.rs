@@ -227,6 +227,8 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
         min_healthy: None,
         restart_stuck: false,
         authors: Default::default(),
+        derived: None,
+        data: None,
         distribution: Box::default(),
         listen: None,
         proxy: None,

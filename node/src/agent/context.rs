@@ -13,6 +13,7 @@ use relupd_core::state::release::ReleaseId;
 use relupd_core::state::{ClusterState, Outcome};
 use relupd_host::driver::Driver;
 use relupd_host::driver::backend::StagedRelease;
+use relupd_otp::queries::app_vm::AppVm;
 use relupd_release::manifest::Manifest;
 use relupd_sys::clock::Monotonic;
 use std::collections::BTreeSet;
@@ -73,6 +74,11 @@ pub trait AgentContext: Send + Sync + 'static {
 
     /// Requests an immediate round of health checks, because a new version was just verified.
     fn prompt_health(&self, _app: &AppName) {}
+
+    /// `None` if the app's driver has no VM.
+    fn app_vm(&self, _app: &AppName) -> Option<AppVm> {
+        None
+    }
 
     /// Reports or clears a problem with an app on this host.
     fn report_problem(&self, _app: &AppName, _trouble: Trouble) {}

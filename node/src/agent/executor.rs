@@ -90,7 +90,7 @@ impl ActionExecutor {
     /// Executes an action that changes what is installed or running.
     pub(super) async fn act(&self, effect: &Effect) -> Ended {
         fail_point::step("begin", effect.name()).await;
-        let done = self.apply(effect).await;
+        let done = self.apply_with_files(effect).await;
         // Report this before the next observation, so that a drain that sees the app stopped also sees the failure.
         let mut incidents = Vec::from_iter(
             self.driver.take_hook_failure().map(|reason| BeforeStopFailure(&reason).incident()),
@@ -108,6 +108,44 @@ impl ActionExecutor {
         }
         fail_point::step("end", effect.name()).await;
         Ended::Done(done)
+    }
+
+    /// Takes the files that the app has created in its release along: before the switch, so that the app finds them, and
+    /// after it, for those that were created in between.
+    async fn apply_with_files(&self, effect: &Effect) -> Result<(), DriverError> {
+        let versions = match effect {
+            Effect::Install { transition, .. } | Effect::Commit { transition } => {
+                transition.old_version().map(|old| [old, &transition.to.version])
+            }
+            Effect::RollBack { transition, .. } => {
+                transition.old_version().map(|old| [&transition.to.version, old])
+            }
+            _ => None,
+        };
+        let Some(versions) = versions.filter(|[from, to]| from != to) else {
+            return self.apply(effect).await;
+        };
+        let carried = self.carry_over(versions).await;
+        // Only an installation can still be refused.
+        if matches!(effect, Effect::Install { .. }) {
+            carried?;
+        }
+        let done = self.apply(effect).await;
+        if let Err(error) = self.carry_over(versions).await {
+            tracing::warn!(app = %self.app, error = chain(&error), "cannot carry over the files that the app has created");
+        }
+        done
+    }
+
+    async fn carry_over(&self, [from, to]: [&ReleaseVersion; 2]) -> Result<(), DriverError> {
+        let release = async |version: &ReleaseVersion| {
+            Some((version.clone(), self.context.manifest(&self.in_catalog(version)?).await?))
+        };
+        match release(from).await.zip(release(to).await) {
+            Some(releases) => self.driver.store().await.carry_over(releases.into()).await,
+            // Without a manifest, the app's files cannot be told from those of its release.
+            None => Ok(()),
+        }
     }
 
     async fn apply(&self, effect: &Effect) -> Result<(), DriverError> {
@@ -135,7 +173,7 @@ impl ActionExecutor {
             }
             Effect::HandOver { .. } => driver.steps().await.overlap()?.hand_over().await,
             Effect::SwapSlots => driver.steps_for(HookTrigger::Rollback).await.swap_slots().await,
-            Effect::EndOld => driver.steps().await.overlap()?.end_old().await,
+            Effect::EndOld => self.end_old().await,
             Effect::Start => self.start().await,
             Effect::Stop => self.stop().await,
             Effect::Retire { root } => driver.steps_for(HookTrigger::Stop).await.retire(*root).await,
@@ -165,7 +203,15 @@ impl ActionExecutor {
     /// once.
     async fn start(&self) -> Result<(), DriverError> {
         self.place_if_unpacked_by_hand().await;
-        let start = async || self.driver.steps_for(HookTrigger::Start).await.start().await;
+        let start = async || {
+            let steps = self.driver.steps_for(HookTrigger::Start).await;
+            // A task may have taken the app's data while this waited for the driver.
+            let state = self.context.state().borrow().clone();
+            match state.apps.get(&self.app).is_some_and(|app| app.is_stopped_for_task(None, self.node)) {
+                true => Ok(()),
+                false => steps.start().await,
+            }
+        };
         let Err(failed) = start().await else { return Ok(()) };
         let Some(release) = self.settled() else { return Err(failed) };
         let placed = self.driver.store().await.is_placed(&release.version, &release.manifest).await;

@@ -6,6 +6,7 @@ mod assets;
 pub mod checks;
 pub(crate) mod context;
 mod executor;
+mod global_names;
 pub mod ledger_file;
 #[cfg(test)]
 mod tests;

@@ -4,7 +4,7 @@
 use super::error::{forbidden, invalid, not_found, refused};
 use super::{published, view};
 use relupd_core::ids::{AppName, Digest, NodeId, PlanId, ReleaseName, ReleaseVersion, RolloutId, SettingsId};
-use relupd_core::spec::{AppSpec, ExplicitRefusals};
+use relupd_core::spec::AppSpec;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::node::NodeRecord;
@@ -257,8 +257,7 @@ pub(crate) fn spec(
     text: &str,
     is_admin: bool,
 ) -> Result<(AppSpec, Vec<String>), Status> {
-    let mut spec = relupd_core::spec::parse(text).map_err(|errors| invalid(errors.to_string()))?;
-    spec.upgrade.explicit = ExplicitRefusals::in_text(text);
+    let mut spec = relupd_core::spec::read(text).map_err(|errors| invalid(errors.to_string()))?;
     spec.check_format(state.format).map_err(refused)?;
     let applied = state.apps.get(&spec.name).map(|app| &app.spec);
     spec.check_added_values(applied, state.format).map_err(invalid)?;

@@ -129,6 +129,7 @@ mod tests {
             late_crashes: Vec::new(),
             site_failure: None,
             stuck_replacement: None,
+            learned: Default::default(),
             spec_trial: None,
             maintenance: None,
             https: Default::default(),

@@ -1,6 +1,7 @@
 //! Gives the agent access to the cluster, the releases, and the drivers of this host's apps.
 
 use super::connections::ConnectionWatcher;
+use super::data::DataReporter;
 use super::drivers::{Drivers, OpenedDriver};
 use super::harms::HarmReporter;
 use super::incidents::IncidentReporter;
@@ -27,6 +28,7 @@ use crate::releases::NodeReleases;
 use crate::sites::meter::SharedMeter;
 use crate::telemetry::Metrics;
 use async_trait::async_trait;
+use futures::future::OptionFuture;
 use relupd_analysis::Changes;
 use relupd_core::driver::{Check, DriverError};
 use relupd_core::gates::Activity;
@@ -123,12 +125,20 @@ impl HostContext {
         );
         let route = Arc::new(route);
         let OpenedDriver { backend, erlang, runner, hooks } = self.drivers.open(&app, route.clone())?;
+        let vm = erlang.as_ref().map(|erlang| Arc::new(erlang.app_vm.clone()));
+        let data = vm.clone().map(|vm| DataReporter {
+            app: app.name.clone(),
+            cluster: self.cluster.clone(),
+            vm,
+            turn: Arc::default(),
+        });
         let local = Arc::new(LocalSettings {
             node: self.node.clone(),
             runner,
             spec: spec.clone(),
             liveness: backend.liveness(),
-            vm: erlang.as_ref().map(|erlang| Arc::new(erlang.app_vm.clone())),
+            vm,
+            data: data.clone(),
             metrics: self.metrics.clone(),
             health: checked,
             variables: VariablesWatch::default(),
@@ -186,6 +196,11 @@ impl HostContext {
                 (self.limit_keeper(&app)?, backend.liveness()),
                 |(keeper, liveness)| keeper.run(liveness),
             );
+        }
+        if let Some(reporter) = data {
+            tasks.spawn_restarting(&named("data"), (reporter, backend.liveness()), |(reporter, liveness)| {
+                reporter.run(liveness)
+            });
         }
         let (judged, judgement) = watch::channel(None);
         let (rejoined, rejoin) = watch::channel(None);
@@ -365,11 +380,15 @@ impl HostContext {
             .await?)
     }
 
-    /// Waits briefly until the cluster knows which of the app's host variables have changed.
+    /// Waits briefly until the cluster knows which of the app's host variables have changed, and what data it has.
     pub(super) async fn report_variables(&self, app: &AppName) {
         let settings = self.local.borrow().get(app).and_then(Weak::upgrade);
         if let Some(settings) = settings {
-            let _late = tokio::time::timeout(REPORTED_WITHIN, until_reported(&settings)).await;
+            let data = OptionFuture::from(settings.data.as_ref().map(DataReporter::report));
+            let _late = tokio::time::timeout(REPORTED_WITHIN, async {
+                tokio::join!(until_reported(&settings), data)
+            })
+            .await;
         }
     }
 
@@ -457,6 +476,10 @@ impl AgentContext for HostContext {
     fn open(&self, spec: &AppSpec) -> Result<OpenedApp, ContextError> {
         self.try_open(spec)
             .map_err(|error| ContextError::Open { app: spec.name.clone(), reason: Message::of(&*error) })
+    }
+
+    fn app_vm(&self, app: &AppName) -> Option<AppVm> {
+        Some(self.open.erlang(app)?.app_vm.clone())
     }
 
     fn prompt_health(&self, app: &AppName) {

@@ -6,6 +6,7 @@ mod commands;
 mod connections;
 pub(crate) mod context;
 pub(crate) mod crashes;
+mod data;
 mod domain_list;
 mod drivers;
 mod harms;

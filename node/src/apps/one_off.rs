@@ -3,6 +3,7 @@
 use super::context::HostContext;
 use crate::agent::AgentContext as _;
 use relupd_core::ids::{AppName, CommandId, ReleaseName};
+use relupd_core::state::app::App;
 use relupd_core::{AnyError, bail, causes, message};
 use relupd_host::launcher::one_off::{CommandOutput, Mode};
 use relupd_host::redact::Redactor;
@@ -96,7 +97,11 @@ async fn start(
         message!("app {app} is not installed on this node"; hint: "deploy it first, or choose another with --node")
     })?;
     let (command, secrets) = match program {
-        Program::Typed(command) => (in_release(&revision.name, command)?, Environment::new()),
+        Program::Typed(command) => {
+            let command = in_release(&revision.name, command)?;
+            refuse_shared_data(host, known).await?;
+            (command, Environment::new())
+        }
         Program::Dns { command, secrets } => (command, secrets),
     };
     host.open.commands.begin(id, app.clone(), revision.version.clone(), monotonic());
@@ -107,6 +112,20 @@ async fn start(
     let command = task_command(&tasks, &revision.version, &command).await?;
     tasks.begin_command(id, command, settings, mode).await?;
     Ok(RunAnswer { version: revision.version.to_string(), ..RunAnswer::default() })
+}
+
+/// A command runs in a second VM, and never stops the app. It may have the data to itself if the app is stopped.
+async fn refuse_shared_data(host: &HostContext, app: &App) -> Result<(), AnyError> {
+    let (name, Some(vm)) = (app.name(), host.app_vm(app.name())) else { return Ok(()) };
+    let reported = app.instances.get(&host.node()).and_then(|own| own.data.as_ref()).filter(|_| app.running);
+    let reported = reported.and_then(|data| data.files.iter().find(|file| file.kind.is_unlocked()).cloned());
+    if let Some(file) = vm.unlocked_file().await?.or(reported) {
+        bail!(
+            "the app uses {file}, and a second VM that opened it would lose data";
+            hint: "run the code in the app's own VM, with `relupctl console {name}` or `relupctl app rpc {name} EXPRESSION`"
+        );
+    }
+    Ok(())
 }
 
 /// The command as a task would spell it. `eval` is short for that command of the release's start script.

@@ -1,5 +1,6 @@
 //! Resolves an app's settings with this node's values, for starting the app and for checking its health.
 
+use super::data::DataReporter;
 use crate::cluster::{Cluster, SecretKeeper, node_variables};
 use crate::config::Settings;
 use crate::health::{Listener, Monitor, RunningHealth};
@@ -85,6 +86,8 @@ impl NodeSettings {
         settings: SettingsId,
     ) -> Result<StartSettings, DriverError> {
         let failed = |reason| DriverError::Failed { what: "resolving the app's settings", reason };
+        let spec =
+            &state.apps.get(&spec.name).map_or_else(|| spec.clone(), |app| app.without_site_secrets(spec));
         let app = self.resolve(spec).map_err(|error| failed(Message::of(&error)))?;
         let ResolvedSpec { mut environment, network, arguments, user, .. } = app;
         let unset = spec.used_secrets().into_iter().find(|(_, version)| version.is_none());
@@ -123,6 +126,8 @@ pub(super) struct LocalSettings {
     pub(super) metrics: Metrics,
     pub(super) health: Arc<RunningHealth>,
     pub(super) variables: VariablesWatch,
+    /// `None` without a VM.
+    pub(super) data: Option<DataReporter>,
 }
 
 impl LocalSettings {

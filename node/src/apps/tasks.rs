@@ -4,19 +4,27 @@ use super::context::HostContext;
 use crate::agent::AgentContext as _;
 use relupd_core::agent::task::{TaskStep, Trace, is_wanted, next, order};
 use relupd_core::driver::DriverError;
-use relupd_core::ids::{AppName, CommandId, ReleaseVersion};
+use relupd_core::driver::{Method, Transition};
+use relupd_core::format::Format;
+use relupd_core::ids::{AppName, CommandId};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::Command;
+use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::Rollout;
 use relupd_core::state::rollout::task::{Printed, TaskEnd, TaskReport, TaskRun};
 use relupd_core::{AnyError, causes, chain};
+use relupd_core::{Message, message};
+use relupd_host::driver::backend::NextStart;
+use relupd_host::driver::hooks::HookTrigger;
 use relupd_host::launcher::task::TaskSnapshot;
 use relupd_host::settings::start::StartSettings;
 use relupd_host::tasks::TaskHost;
+use relupd_otp::configuration::start_files::name_variable;
 use relupd_otp::configuration::start_files::task_command;
 use relupd_sys::clock::{Monotonic, monotonic};
 use relupd_sys::durable::{self, blocking};
 use relupd_sys::fail_point;
+use relupd_sys::failure::LogFailure as _;
 use relupd_sys::supervisor::propagate_panic;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -115,7 +123,7 @@ impl TaskWorker {
             TaskStep::Begin => {
                 let task = programs.iter().find(|task| task.name == run.name);
                 let task = task.ok_or("the rollout's spec has no such task")?;
-                self.begin(&tasks, &rollout.plan.to.version, &task.run, settings).await?;
+                self.begin(&tasks, rollout, &task.run, settings).await?;
                 Ok(false)
             }
             TaskStep::Watch => {
@@ -146,16 +154,32 @@ impl TaskWorker {
     async fn begin(
         &mut self,
         tasks: &TaskHost,
-        version: &ReleaseVersion,
+        rollout: &Rollout,
         run: &[String],
-        settings: StartSettings,
+        mut settings: StartSettings,
     ) -> Result<(), AnyError> {
         self.host.read_barrier().await?;
         let state = self.host.state().borrow().clone();
         if !is_wanted(&state, &self.app, self.id) {
             return Ok(());
         }
-        let task = tasks.prepare(self.id, task_command(tasks, version, run).await?, settings).await?;
+        let version = &rollout.plan.to.version;
+        let command = task_command(tasks, version, run).await?;
+        match self.free_data(&state, rollout, &settings).await {
+            Ok(None) => {}
+            Ok(Some(name)) => {
+                let erts = state
+                    .release(&rollout.spec.release, version)?
+                    .erts
+                    .as_ref()
+                    .and_then(|erts| erts.parse().ok());
+                settings.environment.extend(name_variable(tasks, &command, erts.as_ref(), &name));
+            }
+            Err(reason) => {
+                return self.report(Printed::default(), Some(TaskEnd::Failed { reason: reason.line() })).await;
+            }
+        }
+        let task = tasks.prepare(self.id, command, settings).await?;
         let (path, note) = (self.note(), self.id.to_string());
         blocking(move || durable::replace(&path, note.as_bytes(), 0o600))
             .await
@@ -173,6 +197,64 @@ impl TaskWorker {
             // The next poll finds out whether the task is running.
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Makes sure that no VM has files open which the task must not share. Returns the app's node name if the app was
+    /// stopped for that. Its agent leaves it stopped until the task has ended.
+    async fn free_data(
+        &self,
+        state: &ClusterState,
+        rollout: &Rollout,
+        settings: &StartSettings,
+    ) -> Result<Option<String>, Message> {
+        let opened = self.host.open.get(&self.app).zip(self.host.open.erlang(&self.app));
+        if !rollout.task_mode.is_offline {
+            let Some((_, erlang)) = opened.filter(|_| state.format >= Format::OF_0_7) else {
+                return Ok(None);
+            };
+            // The plan may be older than the data. If nothing can be found out, it still stands.
+            let file = erlang
+                .app_vm
+                .unlocked_file()
+                .await
+                .ok_or_debug("cannot inspect the VM before a task")
+                .flatten();
+            return file.map_or(Ok(None), |file| {
+                Err(message!("the app has opened {file} since the plan was made"; hint: "deploy again"))
+            });
+        }
+        let (driver, erlang) =
+            opened.ok_or("cannot stop the app for the task, because this node cannot manage it")?;
+        let from = rollout.from_of(self.host.node()).map(RevisionId::revision);
+        let to = rollout.plan.to.revision();
+        let transition = Transition {
+            from,
+            to,
+            method: Method::Restart,
+            operation: "task".to_owned(),
+            hot: Default::default(),
+        };
+        let next = NextStart {
+            transition: &transition,
+            settings: Some(settings.clone()),
+            may_overlap: false,
+            node_name: None,
+        };
+        let name = erlang
+            .data_checks
+            .node_name(&next)
+            .await
+            .map_err(|why| message!("cannot find the app's node name: {why}"))?;
+        if transition.from.is_some() {
+            let steps = driver.steps_for(HookTrigger::Restart).await;
+            let stopped = async {
+                steps.stop().await?;
+                steps.process.mark_stopped(true).await
+            };
+            let stopped = stopped.await;
+            stopped.map_err(|error| Message::of(&error).context("cannot stop the app for the task"))?;
+        }
+        Ok(Some(name))
     }
 
     /// The file that identifies the last task that started on this node, or was about to.

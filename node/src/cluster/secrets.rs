@@ -195,6 +195,7 @@ mod tests {
             keys: sealed.keys,
             set_at: jiff::Timestamp::UNIX_EPOCH,
             former_readers: BTreeSet::new(),
+            origin: Default::default(),
         };
         let keeper = SecretKeeper::new(one, first.into());
         assert_eq!(keeper.open(&secret).expect("for us"), b"hunter2");
@@ -228,6 +229,7 @@ mod tests {
             keys: [(samples::node(1), vec![0; 80])].into(),
             set_at: jiff::Timestamp::UNIX_EPOCH,
             former_readers: BTreeSet::new(),
+            origin: Default::default(),
         };
         app.secrets.entry(KEYS.to_owned()).or_default().insert(1, Arc::new(damaged));
         let error = |number| {

@@ -442,6 +442,7 @@ mod tests {
             keys: [(node(1), vec![])].into(),
             set_at: wall(),
             former_readers: BTreeSet::new(),
+            origin: Default::default(),
         };
         let secrets = [("TOKEN".to_owned(), BTreeMap::from([(1, Arc::new(secret))]))];
         state.early_secrets.insert("shop".parse().expect("a name"), secrets.into());

@@ -113,12 +113,13 @@ fn check(planned: PlannedCheck) -> PreflightCheck {
         coming,
         reasons,
         needs_safe_point: Some(planned.needs_safe_point),
+        kept_state: planned.kept_state,
     }
 }
 
 fn decoded(check: PreflightCheck) -> Result<PlannedCheck, NoAnswer> {
     let (result, needs_safe_point) = (check.result(), check.needs_safe_point());
-    let PreflightCheck { name, reason, remedy, coming, reasons, .. } = check;
+    let PreflightCheck { name, reason, remedy, coming, reasons, kept_state, .. } = check;
     let status = match result {
         PreflightResult::Passed if !reason.is_empty() => CheckStatus::Passes { note: reason },
         PreflightResult::Passed => CheckStatus::Known(CheckResult::Passed),
@@ -131,7 +132,7 @@ fn decoded(check: PreflightCheck) -> Result<PlannedCheck, NoAnswer> {
     };
     let reasons = reasons.iter().map(|reason| serde_json::from_str(reason)).collect::<Result<_, _>>();
     let reasons = reasons.map_err(|error| unreadable(&error))?;
-    Ok(PlannedCheck { name: name.into(), status, reasons, needs_safe_point })
+    Ok(PlannedCheck { name: name.into(), status, reasons, needs_safe_point, kept_state })
 }
 
 fn parse<T: FromStr<Err: Display>>(text: &str) -> Result<T, NoAnswer> {

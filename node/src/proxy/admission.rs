@@ -66,6 +66,7 @@ mod tests {
             keys: BTreeMap::new(),
             set_at: Timestamp::UNIX_EPOCH,
             former_readers: BTreeSet::new(),
+            origin: Default::default(),
         };
         app.secrets.entry("DOOR".to_owned()).or_default().insert(2, Arc::new(secret));
         app.spec.secrets.insert("DOOR".to_owned(), 2);

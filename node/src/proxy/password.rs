@@ -110,6 +110,7 @@ mod tests {
             keys: BTreeMap::new(),
             set_at: Timestamp::UNIX_EPOCH,
             former_readers: BTreeSet::new(),
+            origin: Default::default(),
         };
         app.secrets.entry("DOOR".to_owned()).or_default().insert(1, Arc::new(unsealed));
         app.spec.secrets.insert("DOOR".to_owned(), 1);

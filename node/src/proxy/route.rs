@@ -14,6 +14,7 @@ use relupd_core::health::Health;
 use relupd_core::ids::{AppName, SettingsId};
 use relupd_core::route::{Action, Facts, Instances, Route, Router, admits_unhealthy, hold_limit};
 use relupd_core::slots::Slot;
+use relupd_core::spec::Proxy;
 use relupd_core::spec::{AppSpec, Listening, resolve};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
@@ -158,11 +159,11 @@ impl AppRoute {
         let failover = if should_run { Failover::HEALTHY } else { Failover::ABSENT };
         let mut after_boot =
             Route { action, slot: Slot::A, address: boots.of_slot(Slot::A), is_ready: should_run, failover };
-        let is_maintenance = app.maintenance.is_some();
+        let (is_maintenance, has_failover) = (app.maintenance.is_some(), app.has_failover());
         let is_offered =
-            !is_maintenance && app.running && (spec.has_failover() || failover::is_forwarded(&state, app));
+            !is_maintenance && app.running && (has_failover || failover::is_forwarded(&state, app));
         // A host that the app leaves keeps serving its visitors, like any host without it.
-        let forwards = is_offered && (spec.has_failover() || app.ends_on(me));
+        let forwards = is_offered && (has_failover || app.ends_on(me));
         for Failover { offers, forwards_to } in [&mut route.failover, &mut after_boot.failover] {
             offers.take_if(|_| !is_offered);
             forwards_to.take_if(|_| !forwards);
@@ -173,7 +174,8 @@ impl AppRoute {
             let is_ready = if is_maintenance { is_in_service } else { route.is_ready };
             route_entry(&Route { is_ready, ..route }, is_maintenance, lease)
         };
-        let site = self.builder.lock().await.build(app, *spec.proxy.unwrap_or_default(), entry(after_boot));
+        let policy = Proxy { failover: has_failover, ..*spec.proxy.unwrap_or_default() };
+        let site = self.builder.lock().await.build(app, policy, entry(after_boot));
         self.proxy.set(&self.app, site, entry(route)).await.map(|()| Some(route))
     }
 }
@@ -195,6 +197,20 @@ impl AppProxy for AppRoute {
 
     fn hold_drain(&self) -> Duration {
         self.cluster.state().apps.get(&self.app).map(|app| app.spec.upgrade.hold_drain()).unwrap_or_default()
+    }
+
+    fn serving_drain(&self) -> Duration {
+        let state = self.cluster.state();
+        // A peer takes the requests that would be held.
+        let has_peer = |app: &&App| {
+            app.has_failover() && !self.gossip.borrow().healthy_peers(&self.app, self.cluster.me()).is_empty()
+        };
+        state
+            .apps
+            .get(&self.app)
+            .filter(|app| !has_peer(app))
+            .map(|app| app.spec.upgrade.serving_drain())
+            .unwrap_or_default()
     }
 
     async fn open_requests(&self, slot: Slot) -> Result<u64, DriverError> {

@@ -4,7 +4,8 @@ use super::relup::{AppupFiles, check_appups};
 use super::{NodeReleases, ReadEntry, RequestError};
 use async_trait::async_trait;
 use relupd_analysis::{
-    Appups, Changes, DerivedRelup, Release, ReleaseDiff, Upgrade, changed_modules, is_platform, start_alike,
+    Appups, Changes, DerivedRelup, Release, ReleaseDiff, Upgrade, changed_modules, changes_task, is_platform,
+    start_alike,
 };
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_core::message;
@@ -170,6 +171,22 @@ impl NodeReleases {
             self.partly_fetched(release, is_own_module).await?;
         }
         Ok(())
+    }
+
+    /// Whether any of the tasks with these commands could do something else in `to` than in `from`.
+    pub(crate) async fn changes_tasks(
+        &self,
+        from: &ReleaseId,
+        to: &ReleaseId,
+        commands: Vec<Vec<String>>,
+    ) -> Result<bool, RequestError> {
+        self.fetch_own_modules([from, to]).await?;
+        for command in commands {
+            if self.compare(from, to, move |pair, read| changes_task(pair, read, &command)).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     pub(crate) async fn changed_modules(

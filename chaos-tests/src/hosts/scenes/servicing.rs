@@ -99,9 +99,7 @@ async fn fill(hosts: &ContainerHosts, samples: &Samples, show: Show) -> anyhow::
     let spec = install::spec("auto", install::SHORT_INTERVAL, crate::variables::ENVIRONMENT);
     let (spec, _) = spec.split_once("[upgrade]").unwrap_or_default();
     hosts
-        .apply(&format!(
-            "keep = 5\n{spec}[upgrade]\ncanary = 0\nmax_in_flight = 5\nbake = \"10ms\"\nmethod = \"hot\""
-        ))
+        .apply(&format!("{spec}[upgrade]\ncanary = 0\nmax_in_flight = 5\nbake = \"10ms\"\nmethod = \"hot\""))
         .await?;
     let used = async |host: &ContainerHost, places: &str| -> anyhow::Result<f64> {
         Ok(host.run(&["sh", "-c", &format!("du -sc {places} | tail -1 | cut -f1")]).await?.trim().parse()?)

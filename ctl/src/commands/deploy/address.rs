@@ -2,7 +2,7 @@
 
 use crate::connection::{Session, answer};
 use crate::local::Local;
-use crate::project::{Project, Selected};
+use crate::project::Project;
 use relupd_core::risk::{Risk, RiskKind};
 use relupd_core::spec::{AppSpec, Probe, is_wildcard};
 use relupd_core::{Message, message};
@@ -44,6 +44,8 @@ pub(super) fn unchecked_origins(project: &Path, spec: &AppSpec) -> Option<Messag
     }
     let host = match spec.environment.get("PHX_HOST") {
         Some(host) => host.to_lowercase(),
+        // relupd sets it.
+        None if configuration.contains("\"PHX_HOST\"") => proxy.first_domain()?.to_owned(),
         None => {
             proxy.domains.iter().find(|domain| configuration.contains(&format!("host: {domain:?}")))?.clone()
         }
@@ -92,17 +94,6 @@ pub(super) fn leaves_hosts(spec: &AppSpec, leaving: &[String]) -> Option<Message
         message!(
             "requests for {} that reach {} will fail", spec.name, leaving.join(" or ");
             hint: "first make sure that no DNS record or load balancer sends them there"
-        )
-    })
-}
-
-/// Suggests failover, unless the spec has decided against it.
-pub(super) fn missing_failover(selected: &Selected, app: &v1::App) -> Option<Message> {
-    let table: toml::Table = selected.text.parse().ok()?;
-    (app.instances.len() > 1 && table.get("proxy")?.get("failover").is_none()).then(|| {
-        message!(
-            "each host serves only its own instance of {}, so its requests fail while that one is down", app.name;
-            hint: "set `failover = true` in [proxy], or `failover = false` if each host has its own data"
         )
     })
 }

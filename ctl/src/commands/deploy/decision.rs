@@ -110,6 +110,7 @@ pub(super) fn preview(spec: &AppSpec, facts: &Facts) -> Preview {
         release: facts.release.clone(),
         plan: planned.plan.clone(),
         changed_keys: planned.changed_keys.clone(),
+        derived: planned.derived.clone(),
         dropped_domains: planned.dropped_domains.clone(),
         warnings,
         risks: facts.risks.found.clone(),

@@ -19,10 +19,10 @@ use crate::transfer::{cookie, upload};
 use crate::view;
 use relupd_core::format::Format;
 use relupd_core::risk::RiskKind;
-use relupd_core::spec::ExplicitRefusals;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::{Message, ensure};
 use relupd_proto::api::v1;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 enum ReleaseSource {
@@ -65,8 +65,13 @@ pub(super) async fn facts(
         refuse_early(args, selected, at_start.app.as_ref(), session),
         secrets::require(session, spec, target),
     );
-    allowed.and(has_secrets)?;
-    let source = source(args, scope, selected, at_start.app.as_ref(), session).await?;
+    let variables = build::variables::at_run_time(spec, &selected.build, &allowed.and(has_secrets)?);
+    let mut of_checkout =
+        Vec::from_iter(build::variables::risk(project.directory(), &variables).filter(|_| builds));
+    let source = source(args, scope, selected, at_start.app.as_ref(), &variables, session).await?;
+    if let ReleaseSource::Offered(candidate) = &source {
+        of_checkout.extend(build::ignored::risk(&candidate.offer.ignored_files));
+    }
 
     let deployed = Deployed::read(session, &spec.name, args.wait).await?;
     let mut change = deployed.change_since(&at_start);
@@ -117,7 +122,7 @@ pub(super) async fn facts(
         caller: &caller,
     };
     let mut risks = deploy.risks(args, scope, session).await?;
-    risks.add(change);
+    risks.add(of_checkout.into_iter().chain(change));
     let is_older = view::risks::includes(&risks.found, RiskKind::OlderCommit);
     let missing_work = next
         .filter(|_| !is_older && !spec.upgrade.branches)
@@ -142,6 +147,7 @@ async fn source(
     scope: &Scope,
     selected: &Selected,
     app: Option<&v1::App>,
+    variables: &BTreeSet<String>,
     session: &Session,
 ) -> anyhow::Result<ReleaseSource> {
     let project = scope.project()?;
@@ -167,7 +173,7 @@ async fn source(
             base = upload::deployed_manifest(session, app).await;
             Ok(())
         };
-        tokio::try_join!(download, build::run(project, selected, session))?.1
+        tokio::try_join!(download, build::run(project, selected, variables, session))?.1
     };
     offer.skipped_directories().into_iter().for_each(|note| session.format.note(note));
     Ok(ReleaseSource::Offered(Box::new(upload::Candidate { offer, base })))
@@ -200,7 +206,7 @@ async fn deployer(session: &Session) -> anyhow::Result<v1::GetCallerResponse> {
 /// Stops for what the cluster would refuse too, but only after the build.
 async fn refuse_early(
     args: &DeployArgs,
-    Selected { spec, text, .. }: &Selected,
+    Selected { spec, .. }: &Selected,
     app: Option<&v1::App>,
     session: &Session,
 ) -> anyhow::Result<()> {
@@ -224,9 +230,7 @@ async fn refuse_early(
     if let Ok(stored) = stored {
         spec.check_added_values(stored.as_ref(), Format::OF_0_7)?;
     }
-    let mut as_written = spec.clone();
-    as_written.upgrade.explicit = ExplicitRefusals::in_text(text);
-    match args.skip.foreseen_risk(session, &as_written).await? {
+    match args.skip.foreseen_risk(session, spec).await? {
         Some(risk) if args.yes && !args.dry_run => Err(refusal(Risks::of([risk]).found, NOTHING)),
         Some(_) | None => Ok(()),
     }

@@ -97,9 +97,6 @@ pub(crate) async fn run(args: DeployArgs, scope: &Scope) -> anyhow::Result<Exit>
         note_problems(format, &app);
         let warnings = https::wait_for_hosts(&session, &app).await;
         warnings.iter().for_each(|warning| format.note(warning.clone().context("warning")));
-        if !is_idle && let Some(note) = address::missing_failover(&selected, &app) {
-            format.note(note.context("note"));
-        }
         if !is_idle && warnings.is_empty() {
             format.note(address::proxied(&session, &selected.spec, &app.certificates).await);
         }

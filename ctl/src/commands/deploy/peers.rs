@@ -12,7 +12,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn warning(session: &Session, spec: &AppSpec) -> Option<Message> {
-    if !spec.distribution.mode.has_tls() {
+    if !spec.may_use_tls() {
         return None;
     }
     let app = spec.name.to_string();

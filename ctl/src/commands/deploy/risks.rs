@@ -14,7 +14,7 @@ use crate::scope::Scope;
 use crate::transfer::quarantine;
 use relupd_core::message;
 use relupd_core::risk::{self, LostEntry, Risk, RiskKind};
-use relupd_core::spec::{AppSpec, ExplicitRefusals};
+use relupd_core::spec::AppSpec;
 use relupd_proto::api::v1;
 
 /// A deploy that the cluster has planned.
@@ -116,9 +116,7 @@ impl PlannedDeploy<'_> {
 
     /// A 0.6.0 daemon names only the keys that change.
     fn unreported_losses(&self, applied: &AppSpec) -> Vec<LostEntry> {
-        let mut next = self.selected.spec.clone();
-        next.upgrade.explicit = ExplicitRefusals::in_text(&self.selected.text);
-        let mut lost = LostEntry::between(applied, &next);
+        let mut lost = LostEntry::between(applied, &self.selected.spec);
         let changes = |key: &str| self.planned.changed_keys.iter().any(|changed| changed.starts_with(key));
         lost.retain(|entry| entry.name.split(' ').next().is_some_and(changes));
         lost

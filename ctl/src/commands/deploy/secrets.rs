@@ -2,14 +2,16 @@
 
 use crate::connection::{Session, TargetArgs, answer};
 use relupd_core::ensure;
-use relupd_core::spec::AppSpec;
+use relupd_core::spec::{AppSpec, SIGNING_KEY};
 use relupd_proto::api::v1;
 use relupd_release::Digest;
 
-/// Phoenix signs cookies with it, so on one machine any random value will do.
-const SIGNING_KEY: &str = "SECRET_KEY_BASE";
-
-pub(super) async fn require(session: &Session, spec: &AppSpec, target: &TargetArgs) -> anyhow::Result<()> {
+/// Returns the app's secrets.
+pub(super) async fn require(
+    session: &Session,
+    spec: &AppSpec,
+    target: &TargetArgs,
+) -> anyhow::Result<Vec<v1::Secret>> {
     let app = spec.name.to_string();
     let known = match answer(session.apps().list_secrets(v1::ListSecretsRequest { app: app.clone() }).await) {
         Err(error) if error.has_code("not-found") => Vec::new(),
@@ -17,6 +19,7 @@ pub(super) async fn require(session: &Session, spec: &AppSpec, target: &TargetAr
     };
     let mut missing = Vec::from_iter(spec.required_secrets());
     missing.retain(|name| !known.iter().any(|secret| secret.name == *name && secret.version > 0));
+    // On one machine, any random value will do.
     if target.local && missing.contains(&SIGNING_KEY) {
         let value = Digest::from_bytes(rand::random()).to_string().into();
         let request = v1::SetSecretRequest { app: app.clone(), name: SIGNING_KEY.to_owned(), value };
@@ -29,5 +32,5 @@ pub(super) async fn require(session: &Session, spec: &AppSpec, target: &TargetAr
         hint: "run `relupctl secrets import {app} FILE` with a .env file, or `relupctl secrets set \
          {app} NAME` for each"
     );
-    Ok(())
+    Ok(known)
 }

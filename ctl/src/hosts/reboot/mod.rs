@@ -110,7 +110,8 @@ fn keeps_apps(apps: &[AffectedApp]) -> bool {
 }
 
 fn lacks_failover(app: &AffectedApp) -> bool {
-    app.spec.is_behind_proxy() && (!app.spec.has_failover() || app.status.instances.len() == 1)
+    app.spec.is_behind_proxy()
+        && (!(app.spec.has_failover() || app.status.failover) || app.status.instances.len() == 1)
 }
 
 fn has_stop_hook(app: &AffectedApp) -> bool {

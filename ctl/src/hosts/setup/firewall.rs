@@ -41,13 +41,13 @@ pub(crate) fn needed(
     let mut ports = BTreeSet::from([Port::tcp(daemon), Port { number: daemon, protocol: "udp" }]);
     for spec in apps.iter().filter(|spec| to.runs(spec)) {
         let forwards = match from.runs(spec) {
-            true => spec.has_failover(),
+            true => spec.may_fail_over(),
             false => spec.is_behind_proxy() && from.serves_every_app(apps),
         };
         if forwards {
             ports.extend(peer_ports(to.address).map(Port::tcp));
         }
-        if from.runs(spec) && spec.distribution.mode.has_tls() {
+        if from.runs(spec) && spec.may_use_tls() {
             let is_free = |port: &u16| assigned.values().all(|taken| taken.abs_diff(*port) > 1);
             let known = spec.distribution.port.or(assigned.get(spec.name.as_str()).copied());
             let first =

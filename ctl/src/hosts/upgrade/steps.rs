@@ -10,7 +10,9 @@ use crate::output::human;
 use crate::output::progress::Upload;
 use crate::prompt::risk::{Consent, Risks, UNCHANGED};
 use crate::transfer::push::CHUNK;
+use relupd_core::format::Format;
 use relupd_core::risk::{FORCE, Risk, RiskKind};
+use relupd_core::words::AWAITING_RAISE;
 use relupd_core::{Message, bail, message};
 use relupd_proto::api::v1::{self, HostUpgradePhase as Phase};
 use serde::Serialize;
@@ -120,6 +122,12 @@ impl ClusterUpgrade {
                 UpgradeStep::Refuse { reason } => return Err(reason.clone().into()),
                 UpgradeStep::Done { silent } => {
                     report(session, &step)?;
+                    if view.format < Format::OF_0_7.0 && self.package.new.format >= Format::OF_0_7.0 {
+                        session.format.note(message!(
+                            "note: the cluster still uses format {}; {AWAITING_RAISE}", view.format;
+                            hint: "run `relupctl cluster raise-format` once you are sure that you will not downgrade relupd"
+                        ));
+                    }
                     return Ok(if silent.is_empty() { Exit::Done } else { Exit::InProgress });
                 }
             }

@@ -24,7 +24,16 @@ pub(crate) fn add(draft: &mut Draft, facts: &Facts, project: &Path, is_chosen: b
         lines.extend(after_configure(draft, facts, project));
     }
     if let Some(file) = dockerfile::NAMES.into_iter().find(|file| project.join(file).is_file()) {
-        match dockerfile::image(&code_of(&project.join(file)), tool) {
+        let text = code_of(&project.join(file));
+        let [to_build, to_run] = dockerfile::packages(&text)
+            .map(|names| (!names.is_empty()).then(|| format!("packages = {names:?}")));
+        let why = format!("from {file}; the hosts may have other versions than its image");
+        lines.extend(to_build.map(|line| draft.guess(&line, &why)));
+        if let Some(line) = to_run {
+            let line = draft.guess(&line, &why);
+            draft.top_level(&line);
+        }
+        match dockerfile::image(&text, tool) {
             Ok(image) => {
                 let why = format!("from {file}, without its RUN steps; only the cluster's builder uses it");
                 lines.push(draft.guess(&format!("image = {}", string(&image)), &why));
@@ -37,8 +46,13 @@ pub(crate) fn add(draft: &mut Draft, facts: &Facts, project: &Path, is_chosen: b
     }
     draft.section("[build]", &lines);
     match tool {
-        Tool::Mix => mix_assets(draft, facts, project),
-        Tool::Rebar3 | Tool::ErlangMk | Tool::Gleam => other_assets(draft, facts, project),
+        Tool::Mix => {
+            mix_assets(draft, facts, project);
+            other_assets(draft, facts, project, &["client", "frontend", "webapp"]);
+        }
+        Tool::Rebar3 | Tool::ErlangMk | Tool::Gleam => {
+            other_assets(draft, facts, project, &[".", "assets", "client", "frontend", "webapp"])
+        }
     }
 }
 
@@ -94,17 +108,33 @@ fn mix_assets(draft: &mut Draft, facts: &Facts, project: &Path) {
         {
             draft.lacks.push(format!(
                 "a step that installs the packages of {assets}/package.json, which a fresh clone needs; start the alias \
-                 \"assets.deploy\" in {file} with:\n\"cmd --cd assets npm ci\""
+                 \"assets.deploy\" in {file} with:\n\"cmd --cd assets {}\"",
+                install_command(&project.join(&assets))
             ));
         }
     }
 }
 
-fn other_assets(draft: &mut Draft, facts: &Facts, project: &Path) {
-    let files = ["package.json", "assets/package.json", "client/package.json", "frontend/package.json"];
-    let has_build = |file: &&str| code_of(&project.join(file)).contains("\"build\":");
-    if let Some(file) = files.into_iter().find(has_build)
-        && facts.locate(&["rebar.config", "Makefile"], PACKAGE_MANAGER).is_none()
+/// `npm ci` fails without npm's own lock file.
+fn install_command(directory: &Path) -> &'static str {
+    let commands = [
+        (".yarnrc.yml", "yarn install --immutable"),
+        ("yarn.lock", "yarn install --frozen-lockfile"),
+        ("pnpm-lock.yaml", "pnpm install --frozen-lockfile"),
+        ("bun.lock", "bun install --frozen-lockfile"),
+        ("package-lock.json", "npm ci"),
+    ];
+    commands
+        .into_iter()
+        .find(|(file, _)| directory.join(file).is_file())
+        .map_or("npm install", |(_, command)| command)
+}
+
+fn other_assets(draft: &mut Draft, facts: &Facts, project: &Path, directories: &[&str]) {
+    let mut files = directories.iter().map(|directory| format!("{directory}/package.json").replace("./", ""));
+    let has_build = |file: &String| code_of(&project.join(file)).contains("\"build\":");
+    if let Some(file) = files.find(has_build)
+        && facts.locate(&["rebar.config", "Makefile", "mix.exs"], PACKAGE_MANAGER).is_none()
     {
         draft.note(format!(
             "no step runs the build script of {file}. If the release needs its output, run it before each deploy, or \

@@ -19,6 +19,12 @@ impl Draft {
         }
     }
 
+    /// Adds a line above the first section.
+    pub(crate) fn top_level(&mut self, line: &str) {
+        let end = self.spec.find("\n\n").map_or(self.spec.len(), |blank| blank + 1);
+        self.spec.insert_str(end, &format!("{line}\n"));
+    }
+
     /// Returns the line with a comment that marks it.
     pub(crate) fn guess(&mut self, line: &str, why: &str) -> String {
         // The reason may name a file, and a line break in that name would end the comment.

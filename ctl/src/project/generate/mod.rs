@@ -3,7 +3,9 @@
 pub(crate) mod build;
 mod distribution;
 pub(crate) mod draft;
+mod libraries;
 mod serving;
 pub(crate) mod spec;
 mod storage;
+mod tasks;
 mod web;

@@ -9,24 +9,6 @@ use crate::project::tool::Tool;
 
 const HTTPS: &str = "# https = { accept_terms = true } # certificates from Let's Encrypt: https://letsencrypt.org/repository/";
 
-/// With the defaults, a release that never becomes healthy fails 10 to 17 s after `start_grace`. These leave time to
-/// roll it back within 8 s. The defaults stay, because an app that passes today may need that time to start.
-const HEALTH: [&str; 3] = [
-    "[health]",
-    "interval = \"2s\"",
-    "unhealthy_after = 2 # failed rounds in a row; raise it to tolerate longer pauses, at the cost of later rollbacks",
-];
-
-const RESTART_AFTER: &str = "restart_after = \"60s\" # replaces an instance that hangs, or that is unhealthy while another is healthy";
-
-const RESTART_STUCK: &str =
-    "restart_stuck = true # also replaces one instance if a process is stuck in all of them";
-
-const MIN_HEALTHY: &str = "min_healthy = \"majority\" # no deploy, restart or drain costs the app its quorum";
-
-const FAILOVER: &str =
-    "failover = true # a host without a healthy instance forwards its requests to another host";
-
 const REQUEST_LOG: &str =
     "request_log = true # for `relupctl logs APP --requests`; it has the addresses of visitors";
 
@@ -71,13 +53,11 @@ impl<'f> Serving<'f> {
         Self::Direct(port.filter(|port| port.text.parse::<u16>().is_ok()))
     }
 
-    /// The line of `[environment]` that gives the app its port.
+    /// The line of `[environment]` that gives the app its port. Behind the proxy, relupd sets PORT.
     pub(super) fn variable(self, draft: &mut Draft) -> Option<String> {
         let line = |name: &str| format!("{name} = \"{{{{app.port}}}}\"");
         match self {
-            Self::Proxy(Port::Variable(name)) if name.text == "PORT" && name.path.ends_with(".exs") => {
-                Some(line(name.text))
-            }
+            Self::Proxy(Port::Variable(name)) if name.text == "PORT" => None,
             Self::Proxy(Port::Variable(name)) => {
                 Some(draft.guess(&line(name.text), &format!("read in {name}")))
             }
@@ -104,41 +84,32 @@ impl<'f> Serving<'f> {
         }
     }
 
+    /// Behind the proxy, relupd requests `/` unless the spec has a better check.
     fn health_check(self, draft: &mut Draft, facts: &Facts) {
-        let mut policy = format!("{RESTART_AFTER}\n{RESTART_STUCK}");
-        if matches!(Storage::of(facts), Some(Storage::Quorum(_))) {
-            policy = format!("{policy}\n{MIN_HEALTHY}");
-        }
         let (port, source) = match self {
-            Self::Proxy(Port::Variable(_)) | Self::Socket => ("{{app.port}}", String::new()),
-            Self::Proxy(Port::Fixed(port)) | Self::Direct(Some(port)) => {
-                (port.text, format!("the port in {port}; "))
-            }
+            Self::Proxy(_) | Self::Socket => ("{{app.port}}", String::new()),
+            Self::Direct(Some(port)) => (port.text, format!("the port in {port}; ")),
             Self::Direct(None) => {
-                draft.spec += &format!("\n{}\n{policy}\n", HEALTH.join("\n# "));
                 draft.spec += "\n# [[health.check]]\n# http = \"http://127.0.0.1:8080/health\"\n";
                 return draft
                     .note("init found no port, so only the VM is watched; add a health check to the spec");
             }
         };
-        let path = if matches!(self, Self::Proxy(_)) { web::health_path(facts) } else { None };
-        let (line, why) = match &path {
-            Some(path) => {
-                (format!("http = \"http://127.0.0.1:{port}{path}\""), "it must return 200 without a login")
-            }
-            None => (
-                format!("tcp = \"127.0.0.1:{port}\""),
-                "this only connects, so prefer a check that makes a request",
-            ),
-        };
-        let mut lines = vec![draft.guess(&line, &(source + why))];
-        // The request looks as if it came through a TLS proxy, so `force_ssl` does not redirect it.
-        if path.is_some() && web::forces_tls(facts) {
-            lines.push("headers = { x-forwarded-proto = \"https\" }".to_owned());
+        if !matches!(self, Self::Proxy(_)) {
+            let why = source + "this only connects, so prefer a check that makes a request";
+            let line = draft.guess(&format!("tcp = \"127.0.0.1:{port}\""), &why);
+            return draft.section("[[health.check]]", &[line]);
         }
-        draft.spec += &format!("\n{}\n{policy}\n", HEALTH.join("\n"));
-        draft.section("[[health.check]]", &lines);
-        if path.is_some() && web::logs_every_request(facts) {
+        if let Some(path) = web::health_path(facts) {
+            let line = format!("http = \"http://127.0.0.1:{port}{path}\"");
+            let mut lines = vec![draft.guess(&line, "it must return 200 without a login")];
+            // The request looks as if it came through a TLS proxy, so `force_ssl` does not redirect it.
+            if web::forces_tls(facts) {
+                lines.push("headers = { x-forwarded-proto = \"https\" }".to_owned());
+            }
+            draft.section("[[health.check]]", &lines);
+        }
+        if web::logs_every_request(facts) {
             draft.note(format!(
                 "Phoenix will log each health check. To keep them out of the logs, replace the line with \
                  Plug.Telemetry in your endpoint:\n\n{}",
@@ -155,13 +126,11 @@ fn proxy(draft: &mut Draft, facts: &Facts, port: Port<'_>) -> Option<&'static st
         }
         None => "# domains = [\"example.com\"] # without this, the app gets all requests".to_owned(),
     };
-    let failover = match Storage::of(facts) {
-        Some(Storage::Local(database)) => {
-            format!("failover = false # another host would answer from its own files of {database}")
-        }
-        Some(Storage::ReplicatedMnesia | Storage::Quorum(_)) | None => FAILOVER.to_owned(),
-    };
-    draft.section("[proxy]", &[domains, HTTPS.to_owned(), failover, REQUEST_LOG.to_owned()]);
+    let mut lines = vec![domains, HTTPS.to_owned(), REQUEST_LOG.to_owned()];
+    if let Port::Fixed(port) = port {
+        lines.push(draft.guess(&format!("ports = [{}]", port.text), &format!("the port in {port}")));
+    }
+    draft.section("[proxy]", &lines);
     let exclusive = match (Storage::of(facts).map(Storage::name), port) {
         (Some(database), _) => Some(format!("the files of {database}")),
         (None, Port::Fixed(port)) => Some(format!("port {}", port.text)),

@@ -1,52 +1,37 @@
 //! Drafts a spec from the facts about a project.
 
-use super::distribution;
 use super::draft::{Draft, string};
 use super::serving::Serving;
 use super::storage::Storage;
+use super::{distribution, libraries, tasks};
 use crate::project::inspect::facts::Facts;
 use crate::project::tool::Tool;
 use relupd_core::ids::AppName;
+use relupd_core::spec::SIGNING_KEY;
 use std::collections::BTreeSet;
-
-/// Even with the default health policy, 5 s is enough for the two rounds of checks that make a node healthy.
-const BAKES: [&str; 2] = [
-    "canary_bake = \"30s\" # how long the first host must stay healthy before the others follow",
-    "bake = \"5s\" # the same for each other host; all are watched until the last one is done",
-];
-/// Behind the proxy, a restart loses no request.
-const STATEFUL: &str =
-    "stateful = \"restart\" # if a process or table may keep what the old code made; or \"hot\"";
-
-const PEERS: &str =
-    "peers = \"fail\" # roll back if the new version harms the hosts that still run the old one; or \"warn\"";
-
-const MEMORY_MAX: &str = "memory_max = \"60%\" # a leak restarts the app instead of freezing the host; lower it if apps share a host";
 
 /// Has every section but `[build]`.
 pub(crate) fn draft(facts: &Facts) -> Draft {
     let mut draft = Draft { lacks: facts.lacks.clone(), notes: facts.doubts.clone(), ..Draft::default() };
     let serving = Serving::of(facts);
     names(&mut draft, facts);
-    draft.spec += "keep = 5 # releases to keep for rollbacks; older ones are deleted\n";
-    let mut variables =
-        if facts.uses.contains("phoenix") { phoenix_variables(&mut draft, facts) } else { Vec::new() };
-    variables.extend(serving.variable(&mut draft));
-    let required = required_variables(&mut draft, facts, &variables);
+    let is_behind_proxy = matches!(serving, Serving::Proxy(_));
+    let mut variables = Vec::from_iter(serving.variable(&mut draft));
+    let mut given = Vec::from_iter(is_behind_proxy.then_some("PORT"));
+    if facts.uses.contains("phoenix") {
+        variables.extend(phoenix_variables(&mut draft, facts, is_behind_proxy));
+        given.extend(["PHX_HOST", "PHX_SERVER", SIGNING_KEY].into_iter().filter(|_| is_behind_proxy));
+    }
+    let required = required_variables(&mut draft, facts, &variables, &given);
     draft.section("[environment]", &[variables, required].concat());
     optional_keys(&mut draft, facts);
-    draft.section("[service]", &[MEMORY_MAX.to_owned()]);
-    migration(&mut draft, facts);
-    let stateful = matches!(serving, Serving::Proxy(_)).then_some(STATEFUL);
+    tasks::add(&mut draft, facts);
     let restart = serving.add(&mut draft, facts);
-    draft.section(
-        "[upgrade]",
-        &Vec::from_iter(BAKES.into_iter().chain(restart).chain(stateful).map(str::to_owned)),
-    );
-    draft.section("[upgrade.gates]", &[PEERS.to_owned()]);
+    draft.section("[upgrade]", &Vec::from_iter(restart.map(str::to_owned)));
     if let Some(storage) = Storage::of(facts) {
-        draft.note(storage.note());
+        storage.add(&mut draft);
     }
+    libraries::add(&mut draft, facts);
     distribution::add(&mut draft, facts);
     if facts.tool == Tool::Gleam {
         draft.note("relupd has no analysis for Gleam, so most changes are deployed by restart");
@@ -67,34 +52,37 @@ fn names(draft: &mut Draft, Facts { release, .. }: &Facts) {
     }
 }
 
-fn phoenix_variables(draft: &mut Draft, facts: &Facts) -> Vec<String> {
-    let mut lines = Vec::new();
-    if !facts.find(".exs", "\"PHX_SERVER\"").is_empty() {
-        lines.push("PHX_SERVER = \"true\"".to_owned());
-    } else if facts
-        .locate(&["runtime.exs", "prod.exs", "config.exs"], r"server: true|serve_endpoints")
-        .is_none()
-    {
+/// Behind the proxy, relupd sets them.
+fn phoenix_variables(draft: &mut Draft, facts: &Facts, is_behind_proxy: bool) -> Vec<String> {
+    let reads = |name: &str| !facts.find(".exs", &format!("\"{name}\"")).is_empty();
+    let serves = facts.locate(&["runtime.exs", "prod.exs", "config.exs"], r"server: true|serve_endpoints");
+    if !reads("PHX_SERVER") && serves.is_none() {
         draft.lacks.push(
             "a web server in its release; set `server: true` for the endpoint in config/runtime.exs"
                 .to_owned(),
         );
     }
-    if !facts.find(".exs", "\"PHX_HOST\"").is_empty() {
+    let mut lines = Vec::new();
+    if !is_behind_proxy && reads("PHX_SERVER") {
+        lines.push("PHX_SERVER = \"true\"".to_owned());
+    }
+    if !is_behind_proxy && reads("PHX_HOST") {
         lines.push(draft.guess("PHX_HOST = \"localhost\"", "for real hosts, set the name that browsers use"));
     }
     lines
 }
 
-/// The lines for the variables without which the app does not boot, except for those in `set`.
-fn required_variables(draft: &mut Draft, facts: &Facts, set: &[String]) -> Vec<String> {
+/// The lines for the variables without which the app does not boot, except for the lines in `set` and the variables that
+/// are `given` by relupd. A secret reaches the app without a line, but a deploy checks for it only with one.
+fn required_variables(draft: &mut Draft, facts: &Facts, set: &[String], given: &[&str]) -> Vec<String> {
     let elixir = r#"(?-u)System\.get_env\("(\w+)"\)\s*\|\|\s*raise|System\.fetch_env!\("(\w+)"\)"#;
     let gleam = r#"(?-u)let assert Ok\(\w+\) =\s*envoy\.get\("(\w+)"\)"#;
     let relx = r"(?-u)\$\{(\w+)\}";
     let found = [("runtime.exs", elixir), (".gleam", gleam), ("sys.config.src", relx), ("vm.args.src", relx)];
     let mut names =
         BTreeSet::from_iter(found.into_iter().flat_map(|(file, pattern)| facts.find(file, pattern)));
-    let is_set = |name: &str| set.iter().any(|line| line.starts_with(&format!("{name} = ")));
+    let is_set =
+        |name: &str| given.contains(&name) || set.iter().any(|line| line.starts_with(&format!("{name} = ")));
     names.retain(|name| !name.starts_with("RELEASE_") && !name.starts_with("RELUPD_") && !is_set(name));
     let mut lines = Vec::new();
     if names.remove("DATABASE_PATH") {
@@ -118,51 +106,10 @@ fn optional_keys(draft: &mut Draft, facts: &Facts) {
     names.retain(|name| !draft.spec.contains(&format!("\n{name} = ")));
     for name in names {
         draft.note(format!(
-            "the app reads {name}, which must be the same on all hosts. Add `{name} = \"{{{{secret.{name}}}}}\"` to [environment], and do \
-             the same for any password that it reads"
+            "the app reads {name}, which must be the same on all hosts. Set it with `relupctl secrets set {} {name}`, and do \
+             the same for any password that it reads", app_name(&facts.release)
         ));
     }
-}
-
-/// Proposes a task in place of the code that the start script evaluates. Returns whether that is the migration.
-fn migration_at_start(draft: &mut Draft, facts: &Facts) -> bool {
-    let call = r#"(?:bin/\S+|\$0"?) +eval +(?:'([^'\n]+)'|"([^"$\\\n]+)")"#;
-    let Some(place) = facts.locate(&["env.sh.eex"], call) else { return false };
-    let run = format!("run = [\"bin/{}\", \"eval\", {}]", facts.release, string(place.text));
-    let migrates = place.text.to_lowercase().contains("migrat");
-    let name = if migrates { "migrate" } else { "prepare" };
-    draft.section("[[task]]", &[format!("name = \"{name}\""), run]);
-    draft.note(format!(
-        "{place} evaluates code at each start, so deploys restart the app. The spec now runs it as a task; remove the call there"
-    ));
-    migrates
-}
-
-/// Calls the function that `mix phx.gen.release` writes, or else does the same.
-fn migration(draft: &mut Draft, facts: &Facts) {
-    if migration_at_start(draft, facts) {
-        return;
-    }
-    let run = |code: &str| format!("run = [\"bin/{}\", \"eval\", \"{code}\"]", facts.release);
-    let inline = |app: &str| {
-        run(&format!(
-            "Application.ensure_all_started(:ssl); Application.load(:{app}); for repo <- Application.fetch_env!(:{app}, :ecto_repos), \
-             do: {{:ok, _, _}} = Ecto.Migrator.with_repo(repo, &Ecto.Migrator.run(&1, :up, all: true))"
-        ))
-    };
-    let modules = facts.find("release.ex", r"(?s)defmodule ([\w.]+) do.*?\bdef migrate\b");
-    let configured = facts.find("config.exs", r"config :(\w+),\s*(?:\w+: [\w.]+,\s*)*ecto_repos:");
-    let has_migrations = facts.uses_any(&["ecto_sql", "ecto_sqlite3"]);
-    let line = match (modules.first(), configured.first(), facts.applications.first()) {
-        (Some(module), ..) => run(&format!("{module}.migrate()")),
-        (None, Some(app), _) if has_migrations => inline(app),
-        (None, None, Some(app)) if has_migrations => {
-            draft.guess(&inline(app), "the application that has ecto_repos")
-        }
-        _ => return,
-    };
-    draft.section("[[task]]", &["name = \"migrate\"".to_owned(), line]);
-    draft.note("each deploy of a new release runs the migrations first; it does not create the database");
 }
 
 #[cfg(test)]
@@ -208,8 +155,7 @@ mod tests {
 
     fn draft(uses: &str, files: &[(&str, &str)]) -> Draft {
         let draft = super::draft(&facts(Tool::Mix, uses, files));
-        let policy = parse(&draft.spec).unwrap().upgrade;
-        assert_eq!((policy.canary_bake.map(|bake| bake.as_secs()), policy.bake.as_secs()), (Some(30), 5));
+        parse(&draft.spec).unwrap();
         draft
     }
 
@@ -218,12 +164,12 @@ mod tests {
         let draft =
             phoenix("bandit ecto_sql", &[("lib/release.ex", "defmodule Shop.Release do\n def migrate do")]);
         insta::assert_snapshot!([draft.spec, draft.lacks.join("\n"), draft.notes.join("\n")].join("\n"));
-        let stock = phoenix("ecto_sql", &[]).spec;
-        assert!(stock.lines().count() <= 44 && stock.contains("fetch_env!(:shop, :ecto_repos)"), "{stock}");
+        let stock = phoenix("ecto_sql", &[("lib/router.ex", "get \"/\", PageController")]).spec;
+        assert!(stock.lines().count() <= 16 && stock.contains("fetch_env!(:shop, :ecto_repos)"), "{stock}");
     }
 
     #[test]
-    fn hosts_that_share_their_data_take_over_from_each_other_but_never_overlap() {
+    fn only_mnesia_has_to_declare_that_it_is_replicated() {
         for (uses, code, is_replicated, has_quorum) in [
             ("mnesia", ":mnesia.create_table(:note, disc_copies: [node()])", false, false),
             ("mnesia", ":mnesia.create_table(:note, ram_copies: [node() | Node.list()])", true, false),
@@ -235,9 +181,8 @@ mod tests {
         ] {
             let draft = phoenix(uses, &[("lib/store.ex", code)]);
             let spec = parse(&draft.spec).unwrap();
-            assert_eq!(spec.has_failover(), is_replicated, "{uses} {code}");
             assert_eq!(draft.notes.concat().contains("its own files"), !is_replicated, "{uses} {code}");
-            assert_eq!(spec.min_healthy.is_some(), has_quorum, "{uses} {code}");
+            assert_eq!(spec.data.is_some(), is_replicated && !has_quorum, "{uses} {code}");
             assert_eq!(spec.upgrade.overlap, None);
         }
     }
@@ -252,13 +197,12 @@ mod tests {
             let spec = parse(&phoenix(uses, &[more]).spec).unwrap();
             assert!(spec.is_behind_proxy());
             assert_eq!(spec.upgrade.overlap.is_some(), overlaps, "{uses}");
-            assert_eq!(spec.has_failover(), overlaps, "{uses}");
         }
     }
 
     #[test]
     fn a_web_app_goes_behind_the_proxy_if_its_port_is_known() {
-        let (overlap, fixed) = ("restart = \"overlap\"", "tcp = \"127.0.0.1:8081\" # guess: the port in ");
+        let (overlap, fixed) = ("restart = \"overlap\"", "ports = [8081] # guess: the port in ");
         for (path, text, expected) in [
             ("src/a.erl", r#"os:getenv("HTTP_PORT", "80")"#, Some("HTTP_PORT = \"{{app.port}}\"")),
             ("config/sys.config.src", "{port, ${PORT:-80}}", Some(overlap)),
@@ -282,17 +226,45 @@ mod tests {
     }
 
     #[test]
-    fn a_release_that_never_becomes_healthy_fails_within_six_seconds_of_its_grace() {
-        let without_a_port = draft("", &[]).spec;
-        let (before, health) = without_a_port.split_once("[health]").unwrap();
-        let (health, after) = health.split_once("/health\"").unwrap();
-        let uncommented = format!("{before}[health]{}/health\"{after}", health.replace("\n# ", "\n"));
-        for spec in [phoenix("bandit", &[]).spec, uncommented] {
-            let health = parse(&spec).unwrap().health;
-            let timeout = health.checks[0].timeout;
-            let delay = health.interval.max(timeout) * health.unhealthy_after + timeout;
-            assert!(delay.as_millis() <= 6000, "{spec}");
-        }
+    fn every_repo_of_the_release_is_migrated_and_no_other() {
+        let configuration =
+            "config :shop, ecto_repos: [A]\nconfig :billing, ecto_repos: [B]\nconfig :admin, ecto_repos: [C]";
+        let release = "defmodule Shop.Release do\n @app :shop\n def migrate do";
+        let mut facts = facts(
+            Tool::Mix,
+            "ecto_sql",
+            &[("config/config.exs", configuration), ("lib/release.ex", release)],
+        );
+        facts.applications.push("billing".to_owned());
+        let code = parse(&super::draft(&facts).spec).unwrap().programs.tasks[0].run[2].clone();
+        assert!(
+            code.starts_with("Shop.Release.migrate(); ") && code.contains("(:billing, :ecto_repos)"),
+            "{code}"
+        );
+        assert!(!code.contains(":admin") && !code.contains(":shop"), "{code}");
+    }
+
+    #[test]
+    fn tzdata_oban_fly_and_grpc_get_what_they_need() {
+        let files = [
+            ("mix.lock", r#""tzdata": {:hex"#),
+            ("config/config.exs", "config :shop, Oban, shutdown_grace_period: :timer.minutes(1), repo: A"),
+            ("config/runtime.exs", r#"System.get_env("PORT")"#),
+            ("rel/env.sh.eex", "\nexport DNS_CLUSTER_QUERY=\"${FLY_APP_NAME}.internal\""),
+        ];
+        let Draft { spec, notes, .. } = draft("cowboy grpc", &files);
+        let spec = parse(&spec).unwrap();
+        assert_eq!(
+            (spec.paths.writable.len(), spec.stop_grace.as_secs(), spec.is_behind_proxy()),
+            (1, 75, false)
+        );
+        assert!(
+            ["rel/env.sh.eex:2 is for Fly", "does not support gRPC"]
+                .iter()
+                .all(|part| notes.concat().contains(part))
+        );
+        let own_directory = [files[0], ("config/prod.exs", "config :tzdata, :data_dir, \"tz\"")];
+        assert!(!draft("", &own_directory).spec.contains("writable"));
     }
 
     #[test]

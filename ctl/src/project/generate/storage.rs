@@ -1,5 +1,6 @@
 //! Finds the data that an app keeps on its own hosts, and whether those hosts share it.
 
+use super::draft::Draft;
 use crate::project::inspect::facts::Facts;
 
 /// Two instances cannot share the files of these.
@@ -55,18 +56,19 @@ impl<'f> Storage<'f> {
         !matches!(self, Self::Local(_))
     }
 
-    pub(super) fn note(self) -> String {
+    /// The daemon finds out the rest from the running app. But on a single host, replicated Mnesia looks local to it.
+    pub(super) fn add(self, draft: &mut Draft) {
         let name = self.name();
-        match self {
-            Self::Local(_) => {
-                format!(
-                    "each host has its own files of {name}, and a task such as a migration runs on only one host"
-                )
-            }
+        if self == Self::ReplicatedMnesia {
+            let line = draft.guess("data = \"replicated\"", "the app copies Mnesia's tables to each host");
+            draft.section("[nodes]", &[line]);
+        }
+        draft.note(match self {
+            Self::Local(_) => format!("a host has its own files of {name}, so the app stays on one, and the others forward to it"),
             Self::ReplicatedMnesia | Self::Quorum(_) => format!(
                 "{name} copies its data between the hosts. The health check must fail until an instance has caught up, \
                  because a rollout then stops the next one"
             ),
-        }
+        });
     }
 }

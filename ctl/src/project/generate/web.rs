@@ -24,8 +24,13 @@ pub(super) enum Port<'f> {
     Fixed(Place<'f>),
 }
 
+/// A gRPC server depends on Cowboy too.
 pub(super) fn has_server(facts: &Facts) -> bool {
-    facts.uses_any(&SERVERS)
+    SERVERS.iter().any(|server| facts.uses.contains(*server) && !(*server == "cowboy" && has_grpc(facts)))
+}
+
+pub(super) fn has_grpc(facts: &Facts) -> bool {
+    facts.uses_any(&["grpc", "grpc_server", "grpcbox"])
 }
 
 /// The port of the HTTP server, if the proxy can forward to it.
@@ -43,12 +48,12 @@ pub(super) fn port(facts: &Facts) -> Option<Port<'_>> {
     number.text.parse().is_ok_and(|port: u16| ![0, 80, 443].contains(&port)).then_some(Port::Fixed(number))
 }
 
-/// The route that is most likely to show whether the app works.
+/// The route that is most likely made for health checks.
 pub(super) fn health_path(facts: &Facts) -> Option<String> {
     let routes = routes(facts);
     let ending =
         |end: &str| routes.iter().filter(|route| route.ends_with(end)).min_by_key(|route| route.len());
-    HEALTH_PATHS.into_iter().find_map(ending).or_else(|| routes.get("/")).cloned()
+    HEALTH_PATHS.into_iter().find_map(ending).cloned()
 }
 
 /// The paths without parameters that the routers serve with GET, each below the scope that precedes it.

@@ -46,6 +46,7 @@ end
 for {name, options} <- (with [] <- config[:releases] || [], do: List.wrap(config[:app] && {config[:app], []})) do
   options = if is_function(options), do: attempt.("the options of release #{name}", [], options), else: options
   say.(["release", name, options[:include_erts] != false])
+  say.(["runtime", name, Path.relative_to_cwd(options[:runtime_config_path] || "config/runtime.exs")])
   for {app, type} <- options[:applications] || [], do: say.([if(type in [:load, :none], do: "idles", else: "includes"), name, app])
 end
 

@@ -23,6 +23,8 @@ pub(crate) struct Facts {
     pub(crate) uses: BTreeSet<String>,
     /// Source and configuration files, with their comment lines emptied, by path.
     pub(crate) sources: BTreeMap<String, String>,
+    /// The source that stands in for `runtime.exs`, if the release has one.
+    pub(crate) runtime_file: Option<String>,
     /// What the project must add, each with how.
     pub(crate) lacks: Vec<String>,
     /// What could not be determined.
@@ -33,7 +35,8 @@ impl Facts {
     /// The matches in the files whose path has this ending: the first group that took part, or else the whole match.
     pub(crate) fn find(&self, ending: &str, pattern: &str) -> Vec<&str> {
         let pattern = Regex::new(pattern).expect("the patterns are constants");
-        let texts = self.sources.iter().filter(|(path, _)| path.ends_with(ending)).map(|(_, text)| text);
+        let texts =
+            self.sources.iter().filter(|(path, _)| self.has_ending(path, ending)).map(|(_, text)| text);
         let found = texts.flat_map(|text| Vec::from_iter(pattern.captures_iter(text)));
         found
             .filter_map(|groups| groups.iter().skip(1).flatten().next().or(groups.get(0)))
@@ -44,13 +47,18 @@ impl Facts {
     /// The first match in the files with these endings, in their order.
     pub(crate) fn locate(&self, endings: &[&str], pattern: &str) -> Option<Place<'_>> {
         let pattern = Regex::new(pattern).expect("the patterns are constants");
-        let with =
-            |ending: &'_ str| Vec::from_iter(self.sources.iter().filter(|(path, _)| path.ends_with(ending)));
+        let with = |ending: &'_ str| {
+            Vec::from_iter(self.sources.iter().filter(|(path, _)| self.has_ending(path, ending)))
+        };
         endings.iter().flat_map(|ending| with(ending)).find_map(|(path, text)| {
             let groups = pattern.captures(text)?;
             let found = groups.iter().skip(1).flatten().next().or(groups.get(0))?;
             Some(Place { text: found.as_str(), path, line: text[..found.start()].matches('\n').count() + 1 })
         })
+    }
+
+    fn has_ending(&self, path: &str, ending: &str) -> bool {
+        path.ends_with(ending) || (ending == "runtime.exs" && self.runtime_file.as_deref() == Some(path))
     }
 
     pub(crate) fn uses_any(&self, applications: &[&str]) -> bool {
@@ -123,6 +131,7 @@ pub(crate) mod tests {
             applications: vec!["shop".to_owned()],
             uses: uses.split(' ').map(str::to_owned).collect(),
             sources: files.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect(),
+            runtime_file: None,
             lacks: Vec::new(),
             doubts: Vec::new(),
         }

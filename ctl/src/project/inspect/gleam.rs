@@ -20,6 +20,7 @@ pub(super) fn inspect(project: &Path, wanted: Option<&str>) -> anyhow::Result<Fa
     );
     let dependencies = table.get("dependencies").and_then(Value::as_table).into_iter().flat_map(Table::keys);
     let mut facts = Facts {
+        runtime_file: None,
         tool: Tool::Gleam,
         release: wanted.unwrap_or(name).to_owned(),
         applications: vec![name.to_owned()],

@@ -70,10 +70,18 @@ pub(super) fn inspect(project: &Path, wanted: Option<&str>) -> anyhow::Result<Fa
     let doubt = |(what, why): &(&str, &str)| {
         format!("init could not evaluate {what}, so the spec may be incomplete: {why}")
     };
+    // Each release has its own run-time configuration.
+    let runtime_file = about("runtime", release).first().map(|path| (*path).to_owned());
+    let shared = ["config", "mix.exs", "mix.lock", "rel/env.sh.eex"].map(str::to_owned);
+    let mut sources = sources(project, of_own.chain(shared).chain(runtime_file.clone()));
+    let of_any =
+        Vec::from_iter(facts("runtime").into_iter().map(|fact| fact.1).chain(["config/runtime.exs"]));
+    sources.retain(|path, _| Some(path) == runtime_file.as_ref() || !of_any.contains(&path.as_str()));
     Ok(Facts {
         tool: Tool::Mix,
         release: release.to_owned(),
-        sources: sources(project, of_own.chain(["config", "mix.exs", "rel/env.sh.eex"].map(str::to_owned))),
+        sources,
+        runtime_file,
         doubts: unknown.iter().map(doubt).collect(),
         applications: own.iter().map(|(app, _)| (*app).to_owned()).collect(),
         uses: uses.into_iter().map(str::to_owned).collect(),

@@ -28,6 +28,7 @@ impl Relx {
         let definitions = Vec::from_iter(self.options.iter().filter_map(Definition::of));
         let has_script = project.join(format!("{file}.script")).is_file();
         let mut facts = Facts {
+            runtime_file: None,
             tool: self.tool,
             release: wanted.unwrap_or_default().to_owned(),
             applications: Vec::new(),

@@ -10,4 +10,5 @@ pub(crate) mod modules;
 mod options;
 pub(crate) mod summary;
 pub(crate) mod supervisors;
+pub(crate) mod tasks;
 pub(crate) mod test_boot;

@@ -80,6 +80,10 @@ fn check_of_derived(verdict: &UpgradeVerdict) -> PlannedCheck {
         status,
         reasons: verdict.reasons.clone(),
         needs_safe_point: verdict.is_hot() && verdict.needs_safe_point,
+        kept_state: escaped(&first_few(
+            verdict.holders.iter().filter(|_| verdict.is_hot()).flat_map(|holders| &holders.kept),
+            ", ",
+        )),
     }
 }
 
@@ -100,6 +104,7 @@ fn checks_of_shipped(reasons: &[Reason], warnings: &[Reason]) -> Vec<PlannedChec
             name,
             reasons,
             needs_safe_point: false,
+            kept_state: String::new(),
         }
     };
     names.into_iter().map(check).collect()

@@ -98,12 +98,14 @@ pub struct PlannedCheck {
     pub reasons: Vec<Reason>,
     /// The check allows a hot upgrade whose code has to load at a safe point.
     pub needs_safe_point: bool,
+    /// If the check allows a hot upgrade: the first few holders that may keep what the old code made.
+    pub kept_state: String,
 }
 
 impl PlannedCheck {
     #[must_use]
     pub const fn new(name: CheckName, status: CheckStatus) -> Self {
-        Self { name, status, reasons: Vec::new(), needs_safe_point: false }
+        Self { name, status, reasons: Vec::new(), needs_safe_point: false, kept_state: String::new() }
     }
 
     #[must_use]
@@ -121,6 +123,7 @@ impl PlannedCheck {
             status: CheckStatus::Known(result),
             reasons: self.reasons,
             needs_safe_point: self.needs_safe_point,
+            kept_state: self.kept_state,
         }
     }
 }

@@ -71,6 +71,18 @@ kinds! {
     UnreachableHost = "unreachable-host", SKIP_NODE;
     /// An app goes down, or below its `min_healthy`.
     Downtime = "downtime", ALLOW_DOWNTIME;
+    /// An app loses the host with its data, or gets hosts that may lack it.
+    LocalData = "local-data", FORCE;
+    /// A hot upgrade may keep old state, and the spec has not decided whether that is better than a restart.
+    KeepsState = "keeps-state", FORCE;
+    /// The default of `keep` deletes releases from before format 16.
+    RemovesReleases = "removes-releases", FORCE;
+    /// The default of `distribution.mode` connects VMs that were separate.
+    JoinsVms = "joins-vms", FORCE;
+    /// A release has files that git ignores.
+    IgnoredFiles = "ignored-files", FORCE;
+    /// The app would not get the value that the spec or a secret gives a variable.
+    ShadowedVariable = "shadowed-variable", FORCE;
     /// Too few voters would be left.
     CostsQuorum = "costs-quorum", FORCE;
     /// A file of secrets is named after another environment.

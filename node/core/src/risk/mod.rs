@@ -5,6 +5,7 @@
 
 mod access;
 mod authors;
+mod defaults;
 mod failed_release;
 mod kind;
 mod of_plan;

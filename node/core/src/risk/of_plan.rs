@@ -2,6 +2,7 @@
 
 use super::access::public_site;
 use super::authors::{is_same_person, lost_entries};
+use super::defaults::{joins_vms, removes_releases, splits_data};
 use super::failed_release::failed_release;
 use super::kind::{Risk, RiskKind};
 use crate::format::FactOrText;
@@ -35,7 +36,13 @@ pub fn of_spec(state: &ClusterState, next: &AppSpec, caller: &Actor) -> Vec<Risk
     let mut lost = lost_entries(state, next, caller);
     lost.retain(|entry| entry.is_dropped && entry.by.is_some());
     lost.retain(|entry| entry.is_domain() || !takes_branches(app, next));
-    public_site(&app.spec, next).into_iter().chain(Risk::overwrites_spec(&lost)).collect()
+    let risks = [
+        public_site(&app.spec, next),
+        Risk::overwrites_spec(&lost),
+        removes_releases(state, app, next),
+        joins_vms(app, next),
+    ];
+    risks.into_iter().flatten().collect()
 }
 
 /// The risks of starting a plan. `state` is the real one, without the spec that the plan brings.
@@ -51,6 +58,7 @@ pub fn of_plan(state: &ClusterState, plan: &Plan, caller: &Actor, facts: PlanFac
             risks.extend(
                 app.into_iter().flat_map(|app| of_replacement(state, app, plan, &spec, caller, facts)),
             );
+            risks.extend(app.and_then(|app| splits_data(app, plan, &spec)));
             let has_run = app.is_some_and(|app| app.committed.contains(&plan.to.version));
             if spec.programs.tasks.is_empty() && !spec.programs.needs_no_task && !has_run {
                 risks.extend(Risk::missing_task(facts.added_migrations));

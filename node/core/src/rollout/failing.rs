@@ -39,7 +39,8 @@ pub(super) fn newly_failing(view: &View<'_>, may: impl Fn(NodeId) -> bool) -> Op
     }
     let (node, how) = view.in_order().into_iter().find_map(|(node, progress)| {
         let is_unmarked = matches!(progress.step, Step::Prepared { .. }) && progress.failing.is_none();
-        let counts = is_unmarked && may(node) && !view.is_unreachable(node);
+        let counts =
+            is_unmarked && may(node) && !view.is_unreachable(node) && !rollout.has_stopped_for_task(node);
         if !counts {
             return None;
         }

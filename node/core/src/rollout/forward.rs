@@ -1,6 +1,7 @@
 //! Moves a rollout forward: canary, batches, then the two-step commit.
 
 use super::assessment::{Assessment, View, Waiting, paused};
+use super::spread::{FirstInstallation, first_installation};
 use super::{back, failing, peers, quorum, unreachable};
 use crate::format::FactOrText;
 use crate::ids::NodeId;
@@ -205,6 +206,14 @@ fn assign_next(view: &View<'_>, assessment: &mut Assessment, may: impl Fn(NodeId
         }
         if progress.failing.is_none() && failing::holds_back_others(view) {
             return;
+        }
+        match first_installation(view, node, progress) {
+            FirstInstallation::Proceeds => {}
+            FirstInstallation::Waits => return,
+            FirstInstallation::LacksData => {
+                assessment.push(Decision::Skip { node, reason: FactOrText::Fact(LeftOut::WithoutData) });
+                continue;
+            }
         }
         let silent_for = view.silent_for(node);
         if let Some(shortfall) = quorum::shortfall(view, node, &assessment.starting()) {

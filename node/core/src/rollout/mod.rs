@@ -15,6 +15,7 @@ pub mod reconciler;
 mod recovery;
 mod relups;
 pub mod secrets;
+mod spread;
 pub(crate) mod stale_state;
 mod tasks;
 mod unreachable;

@@ -73,6 +73,15 @@ pub struct Draft {
 }
 
 impl Draft {
+    /// Decides whether the tasks run, which may rule out a hot upgrade.
+    #[must_use]
+    pub fn with_tasks(mut self, app: &App, runs_tasks: bool) -> Self {
+        if runs_tasks {
+            self.steps = self.steps.into_iter().map(|step| step_with_tasks(app, step)).collect();
+        }
+        Self { runs_tasks, ..self }
+    }
+
     #[must_use]
     pub fn into_command(self) -> Command {
         let Self {
@@ -316,10 +325,9 @@ pub fn drained(state: &ClusterState, app: &App) -> Vec<NodeId> {
 }
 
 fn placed<'a>(state: &'a ClusterState, app: &App) -> impl Iterator<Item = &'a NodeRecord> {
-    let mut nodes: Vec<_> = state
-        .present_nodes()
-        .filter(|node| app.instances.contains_key(&node.id) && node.carries(&app.spec.placement))
-        .collect();
+    let selects = app.selection();
+    let mut nodes: Vec<_> =
+        state.present_nodes().filter(|node| app.instances.contains_key(&node.id) && selects(node)).collect();
     nodes.sort_by(|a, b| a.name.cmp(&b.name));
     nodes.into_iter()
 }
@@ -472,7 +480,7 @@ pub fn missed<'a>(state: &ClusterState, app: &'a App, node: NodeId) -> Option<&'
     let (current, instance) = (app.current.as_ref()?, app.instances.get(&node)?);
     // A restored cluster's state can list the app as installed on a host that has never had it.
     let is_lost = instance.observed.as_ref().is_some_and(|seen| seen.condition == Condition::Absent);
-    let is_free = |record: &NodeRecord| record.drain.is_none() && record.carries(&app.spec.placement);
+    let is_free = |record: &NodeRecord| record.drain.is_none() && app.selection()(record);
     let is_due = (is_lost || !app.is_settled_on(instance, current))
         && !is_held_back(app, instance)
         && app.removal.is_none()
@@ -504,6 +512,11 @@ fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duratio
         }
         missed(state, app, *node)?;
         let step = step_to(state, app, *node, &target)?;
+        if instance.settled.is_none() && !app.may_spread(|node| heard(&node)) {
+            return None;
+        }
+        let runs_tasks = misses_tasks(app, &step, current);
+        let step = if runs_tasks { step_with_tasks(app, step) } else { step };
         // Nobody could pass `--allow-downtime`, so it waits until enough instances are healthy.
         if state.foreseen_shortfall(app, [(*node, step.method)], |node| heard(&node)).is_some() {
             return None;
@@ -517,11 +530,28 @@ fn draft_for(state: &ClusterState, app: &App, silence: &BTreeMap<NodeId, Duratio
             renews_settings: false,
             secrets: Versions::new(),
             leaving: Vec::new(),
-            runs_tasks: false,
+            runs_tasks,
             proposal: None,
             exemptions: Exemptions::default(),
         })
     })
+}
+
+/// Whether the node has data of its own, on which the tasks of the committed release have not run.
+fn misses_tasks(app: &App, step: &PlanStep, to: &RevisionId) -> bool {
+    let is_behind =
+        step.from.as_ref().is_none_or(|from| app.was_committed_before(&from.version, &to.version));
+    !app.spec.programs.tasks.is_empty() && is_behind && app.data_policy().tasks.is_per_host
+}
+
+/// An instance that is stopped for its tasks can only be started again.
+fn step_with_tasks(app: &App, planned: PlanStep) -> PlanStep {
+    if !app.data_policy().tasks.is_offline || !matches!(planned.method, Method::Hot | Method::Overlap) {
+        return planned;
+    }
+    let restart = step(app, planned.node, planned.from, Method::Restart, Because::Tasks);
+    let because = if planned.method == Method::Hot { restart.because } else { planned.because };
+    PlanStep { because, canary: planned.canary, skip: planned.skip, ..restart }
 }
 
 /// Whether a catch-up has to wait. A running app catches up once it is healthy or known to be failing: the missed revision may be its fix. Damage is

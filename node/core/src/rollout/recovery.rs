@@ -1,14 +1,15 @@
 //! The waits of a rollback. An instance may need time after a restart, for example to copy data from its peers, so the
-//! next healthy one is not stopped right away. Every wait ends after `start_grace`.
+//! next healthy one is not stopped right away. Every wait has a deadline.
 
 use super::assessment::{View, Waiting};
 use crate::driver::{Method, RollbackStrategy};
 use crate::ids::NodeId;
+use crate::replacement::is_replaceable;
 use crate::state::app::App;
 use crate::state::app::shortfall::Shortfall;
 use crate::state::rollout::finding::Finding;
 use crate::state::rollout::{Failure, HaltReason, NodeProgress, Rollout, Step, Turn};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A node needs this long to be sure that its crashes or exits have stopped, whatever `start_grace` is.
@@ -69,9 +70,27 @@ pub(super) fn wait_before(view: &View<'_>, node: NodeId, in_flight: &[NodeId]) -
         return Some(Waiting::Restarted { node, after, waited: view.stalled_for(after), deadline });
     }
     if in_flight.is_empty() {
-        return None;
+        return wait_for_replacement(view, &healthy);
     }
     Some(Waiting::Turn { node, limit, after: in_flight.to_vec() })
+}
+
+/// Waits for an unchanged instance that is failing, since `restart_after` replaces it and so restores the quorum.
+fn wait_for_replacement(view: &View<'_>, healthy: &BTreeSet<NodeId>) -> Option<Waiting> {
+    let spec = &view.rollout.spec;
+    let deadline =
+        (view.app.spec.restart_after? + 2 * spec.health.start_grace).min(spec.upgrade.revert_deadline / 2);
+    let may_recover = |node: &NodeId| {
+        let is_in_service = view.state.present(*node).is_ok_and(|record| record.drain.is_none());
+        is_in_service
+            && !healthy.contains(node)
+            && !view.is_unreachable(*node)
+            && is_replaceable(view.app, *node)
+    };
+    let is_unchanged = |node: &NodeId| view.rollout.nodes.get(node).is_none_or(|one| one.touched.is_none());
+    let node = view.app.instances.keys().copied().filter(is_unchanged).find(may_recover)?;
+    let waited = view.elapsed.revert;
+    (waited < deadline).then_some(Waiting::Recovery { node, waited, deadline })
 }
 
 /// The node whose failure halted the rollout.

@@ -1,28 +1,68 @@
-//! Runs each task on one node, after every node is prepared and before any node is changed.
+//! Runs each task on one node or on each, after every node is prepared and before any node is changed.
 
 use super::assessment::{Assessment, UNREACHABLE_AFTER, View, Waiting, no_nodes_left, paused, refusal};
 use super::{forward, quorum};
 use crate::ids::NodeId;
 use crate::spec::{IfUnknown, Task};
+use crate::state::app::App;
 use crate::state::command::Decision;
+use crate::state::rollout::Phase;
 use crate::state::rollout::task::{TaskEnd, TaskRun};
 use crate::state::rollout::{NotReady, Rollout, Step};
 
-impl Rollout {
-    /// The first task that is not done yet.
-    pub(crate) fn next_task(&self) -> Option<&Task> {
-        let tasks = if self.plan.runs_tasks { &self.spec.programs.tasks[..] } else { &[] };
-        tasks.iter().find(|task| self.run_of(task).is_none_or(|run| run.end != Some(TaskEnd::Done)))
-    }
+/// A task that is not done yet.
+pub(crate) struct PendingTask<'r> {
+    pub(crate) task: &'r Task,
+    /// `None` if any node may run it.
+    pub(crate) node: Option<NodeId>,
+    run: Option<&'r TaskRun>,
+}
 
-    fn run_of(&self, task: &Task) -> Option<&TaskRun> {
-        self.tasks.iter().find(|run| run.name == task.name)
+impl Rollout {
+    /// With a run on each host, one host finishes all tasks before the next begins. The canary is the last, so that an
+    /// instance that was stopped for its tasks starts with the new release.
+    pub(crate) fn next_task(&self) -> Option<PendingTask<'_>> {
+        let tasks = if self.plan.runs_tasks { &self.spec.programs.tasks[..] } else { &[] };
+        let takes_part = |node: &NodeId| {
+            self.nodes.get(node).is_some_and(|progress| !matches!(progress.step, Step::Skipped { .. }))
+        };
+        let nodes = match self.task_mode.is_per_host {
+            true => self.plan.steps.iter().rev().map(|step| step.node).filter(takes_part).map(Some).collect(),
+            false => vec![None],
+        };
+        let pending = nodes.into_iter().flat_map(|node| {
+            tasks.iter().map(move |task| {
+                let is_it =
+                    |run: &&TaskRun| run.name == task.name && node.is_none_or(|node| node == run.node);
+                PendingTask { task, node, run: self.tasks.iter().find(is_it) }
+            })
+        });
+        pending.into_iter().find(|next| next.run.is_none_or(|run| run.end != Some(TaskEnd::Done)))
     }
 
     /// Whether the rollout is waiting only for `rollout task`.
     pub(super) fn has_open_task(&self) -> bool {
-        let run = self.next_task().and_then(|task| Some((task.if_unknown, self.run_of(task)?.end.as_ref()?)));
+        let run = self.next_task().and_then(|next| Some((next.task.if_unknown, next.run?.end.as_ref()?)));
         matches!(run, Some((IfUnknown::Ask, TaskEnd::Unknown) | (_, TaskEnd::NodeRemoved)))
+    }
+
+    /// Whether the rollout has stopped this node's instance to run a task, so that it is down for a reason.
+    #[must_use]
+    pub fn has_stopped_for_task(&self, node: NodeId) -> bool {
+        self.task_mode.is_offline && self.tasks.iter().any(|run| run.node == node)
+    }
+}
+
+impl App {
+    /// Whether the instance on this node must stay stopped, because a task has its data or is about to. `rollout` is the
+    /// one of the node's order.
+    #[must_use]
+    pub fn is_stopped_for_task(&self, rollout: Option<&Rollout>, node: NodeId) -> bool {
+        let is_between_tasks = rollout.is_some_and(|rollout| {
+            let is_last = rollout.tasks.last().is_some_and(|run| run.node == node);
+            rollout.phase == Phase::Preparing && rollout.task_mode.is_offline && is_last
+        });
+        is_between_tasks || self.task.as_ref().is_some_and(|order| order.is_offline && order.node == node)
     }
 }
 
@@ -30,7 +70,9 @@ impl Rollout {
 /// the running version.
 pub(super) fn step(view: &View<'_>) -> Assessment {
     let rollout = view.rollout;
-    let next = rollout.next_task().map(|task| (task, rollout.run_of(task)));
+    let pending = rollout.next_task();
+    let (next, host) =
+        (pending.as_ref().map(|next| (next.task, next.run)), pending.as_ref().and_then(|next| next.node));
     if view.elapsed.rollout >= rollout.spec.upgrade.rollout_deadline {
         let why = match next {
             Some((task, Some(_))) => NotReady::TaskTooLong { task: task.name.clone() },
@@ -48,7 +90,7 @@ pub(super) fn step(view: &View<'_>) -> Assessment {
             quorum::start_together(view, &mut assessment);
             forward::order_canary(view, &mut assessment);
         }
-        Some((task, None)) => order(view, task, &mut assessment),
+        Some((task, None)) => order(view, task, host, &mut assessment),
         Some((task, Some(TaskRun { node, end, .. }))) => match end {
             Some(TaskEnd::Failed { reason }) => {
                 let reason = reason.clone();
@@ -58,7 +100,7 @@ pub(super) fn step(view: &View<'_>) -> Assessment {
                 let (rollout, node, task) = (rollout.id, *node, task.name.clone());
                 assessment.wait(Waiting::TaskUnknown { rollout, node, task });
             }
-            Some(_) => order(view, task, &mut assessment),
+            Some(_) => order(view, task, host, &mut assessment),
             None if view.is_unreachable(*node) => {
                 assessment
                     .wait(Waiting::TaskNodeUnreachable { node: *node, silent_for: view.silent_for(*node) });
@@ -82,8 +124,8 @@ fn refuse(node: Option<NodeId>, check: &str, why: NotReady) -> Assessment {
     Assessment::decide(Decision::Refuse { reasons: vec![refusal(node, check, why)] })
 }
 
-/// Assigns the task to the first reachable node in the plan.
-fn order(view: &View<'_>, task: &Task, assessment: &mut Assessment) {
+/// Assigns the task to `host`, or else to the first reachable node in the plan.
+fn order(view: &View<'_>, task: &Task, host: Option<NodeId>, assessment: &mut Assessment) {
     if let Some(earlier) = &view.app.task {
         // A task left over from a finished rollout has to be stopped first.
         let (node, silent_for) = (earlier.node, view.silent_for(earlier.node));
@@ -92,7 +134,9 @@ fn order(view: &View<'_>, task: &Task, assessment: &mut Assessment) {
             false => Waiting::EarlierTask { node, rollout: earlier.rollout },
         });
     }
-    let prepared = view.in_order().into_iter().filter(|(_, node)| matches!(node.step, Step::Prepared { .. }));
+    let prepared = view.in_order().into_iter().filter(|(node, progress)| {
+        matches!(progress.step, Step::Prepared { .. }) && host.is_none_or(|host| host == *node)
+    });
     // A new leader has not heard from any other node yet, and might choose a dead one.
     let mut candidates = prepared
         .filter(|(node, _)| view.silent_for(*node).is_zero() || view.stalled_for(*node) >= UNREACHABLE_AFTER);
@@ -140,7 +184,12 @@ mod tests {
             Arc::make_mut(progress).touched = None;
         }
         let running = runs.iter().find(|run| run.end.is_none());
-        let order = running.map(|run| TaskOrder { id: run.id, rollout: preparing.id, node: run.node });
+        let order = running.map(|run| TaskOrder {
+            id: run.id,
+            rollout: preparing.id,
+            node: run.node,
+            is_offline: false,
+        });
         preparing.tasks = runs;
         let mut state = cluster_with(preparing);
         let app = state.apps.values_mut().next().expect("an app");

@@ -1,5 +1,6 @@
 //! An app's spec, as it is stored.
 
+use super::derived::{Derived, DerivedKey};
 use super::distribution::Distribution;
 use super::listen::{Listen, ListenBy, Proxy};
 use super::memory::MemoryMax;
@@ -22,6 +23,9 @@ pub struct AppSpec {
     pub release: ReleaseName,
     /// The labels that a node needs to run the app. If empty, every node matches.
     pub placement: BTreeMap<String, String>,
+    /// `nodes.data`. `None` leaves it to relupd.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<DataLayout>,
     /// The release root on each node. May use node variables.
     pub root: String,
     pub driver: DriverKind,
@@ -70,6 +74,19 @@ pub struct AppSpec {
     /// Who wrote each of its [entries](Self::entries). Set by the daemon that receives the spec, from format 16 on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub authors: Arc<BTreeMap<String, Actor>>,
+    /// Which of these values relupd has chosen. `None` below format 16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub derived: Option<Box<Derived>>,
+}
+
+/// How the data on an app's hosts is meant to relate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DataLayout {
+    /// Each host has data of its own.
+    PerHost,
+    /// The app copies its data to each host.
+    Replicated,
 }
 
 /// Paths inside a release. `*` matches any part of a name.
@@ -113,6 +130,19 @@ impl AppSpec {
     #[must_use]
     pub fn has_failover(&self) -> bool {
         self.proxy.as_ref().is_some_and(|proxy| proxy.failover)
+    }
+
+    /// Whether hosts may forward the app's requests to each other, once relupd has chosen what the spec leaves out.
+    #[must_use]
+    pub fn may_fail_over(&self) -> bool {
+        self.has_failover() || (self.proxy.is_some() && self.derives(DerivedKey::Failover))
+    }
+
+    /// The same for distribution over TLS.
+    #[must_use]
+    pub fn may_use_tls(&self) -> bool {
+        self.distribution.mode.has_tls()
+            || (self.driver == DriverKind::Erlang && self.derives(DerivedKey::Distribution))
     }
 
     /// Warnings about settings that have no effect, with what to set instead.
@@ -188,6 +218,12 @@ pub struct HealthPolicy {
     pub checks: Vec<HealthCheck>,
 }
 
+/// The values of a spec without these keys, before relupd has chosen its own. Format 15 keeps them.
+impl HealthPolicy {
+    pub(super) const UNSET_INTERVAL: Duration = Duration::from_secs(5);
+    pub(super) const UNSET_UNHEALTHY_AFTER: u32 = 3;
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthCheck {
     /// Shown in messages.
@@ -211,6 +247,11 @@ pub enum Probe {
     Tcp { address: String },
     /// The program must exit with 0.
     Exec { command: Vec<String> },
+}
+
+impl Probe {
+    /// The `status` of the check that an app gets by default, which accepts any response but a server error.
+    pub const BELOW_500: u16 = 0;
 }
 
 impl AppSpec {

@@ -16,7 +16,7 @@ impl AppSpec {
     #[must_use]
     pub fn entries(&self) -> BTreeMap<String, String> {
         let defaults = parse(&format!("name = '{}'", self.name)).map(with_defaults).unwrap_or_default();
-        let mut entries = with_defaults(self.clone());
+        let mut entries = with_defaults(self.as_written().as_explicit());
         entries.retain(|name, value| defaults.get(name) != Some(value));
         entries
     }

@@ -9,7 +9,8 @@ impl AppSpec {
     /// The oldest live format that supports every key of this spec.
     #[must_use]
     pub fn format(&self) -> Format {
-        self.keys_newer_than(Format::OLDEST_LIVE).map(|key| key.format).fold(Format::OLDEST_LIVE, Format::max)
+        let least = if self.derived.is_some() { Format::OF_0_7 } else { Format::OLDEST_LIVE };
+        self.keys_newer_than(least).map(|key| key.format).fold(least, Format::max)
     }
 
     /// Fails if the spec has keys that need a newer format than this one, and names them.

@@ -1,6 +1,7 @@
 //! Declares each key of a spec: how it is printed, the format that it needs, and whether a limited key may change it.
 
 use super::app::{AppSpec, DriverKind, HealthCheck, Probe, ServiceKind};
+use super::derived::DerivedKey;
 use super::distribution::Distribution;
 use super::gates::Signal;
 use super::https::Acme;
@@ -59,9 +60,10 @@ pub(super) const KEYS: &[Key] = &[
     key("release", Forbidden, |spec| plain(spec.release.as_str())),
     key("root", Forbidden, |spec| plain(spec.root.as_str()).filter(|_| !spec.follows_setup())),
     key("user", Forbidden, |spec| plain(spec.user.as_deref()?)),
-    key("keep", Forbidden, |spec| plain(spec.keep?)),
+    key("keep", Forbidden, |spec| spec.keep.map_or_else(|| opt_out(spec, DerivedKey::Keep, "all"), plain)),
     key("packages", Forbidden, |spec| list(spec.packages.clone())),
     key("nodes.labels", Forbidden, |spec| plain(spec.placement.clone())),
+    key("nodes.data", Forbidden, |spec| serialized(spec.data?)).since(Format::OF_0_7),
     key("driver", Forbidden, |spec| match spec.driver {
         DriverKind::Erlang => plain("erlang"),
         DriverKind::Restart { .. } => plain("restart"),
@@ -85,13 +87,20 @@ pub(super) const KEYS: &[Key] = &[
     key("health.healthy_after", Allowed, |spec| plain(spec.health.healthy_after)),
     key("health.unhealthy_after", Allowed, |spec| plain(spec.health.unhealthy_after)),
     key("health.start_grace", Allowed, |spec| duration(spec.health.start_grace)),
-    key("health.restart_after", Allowed, |spec| duration(spec.restart_after?)),
-    key("health.restart_stuck", Allowed, |spec| flag(spec.restart_stuck)),
+    key("health.restart_after", Allowed, |spec| {
+        spec.restart_after.map_or_else(|| opt_out(spec, DerivedKey::RestartAfter, "never"), duration)
+    }),
+    key("health.restart_stuck", Allowed, |spec| {
+        flag(spec.restart_stuck).or_else(|| opt_out(spec, DerivedKey::RestartStuck, false))
+    }),
     key("health.min_healthy", Forbidden, |spec| match spec.min_healthy? {
         MinHealthy::Count(count) => plain(u32::from(count)),
         MinHealthy::Majority => plain("majority"),
     }),
-    key("health.check", Allowed, |spec| list(spec.health.checks.iter().map(health_check))),
+    key("health.check", Allowed, |spec| {
+        list(spec.health.checks.iter().map(health_check))
+            .or_else(|| opt_out(spec, DerivedKey::HealthCheck, Value::Array(Vec::new())))
+    }),
     // [upgrade]
     key("upgrade.method", Allowed, |spec| serialized(spec.upgrade.method)),
     key("upgrade.restart", Allowed, |spec| spec.upgrade.overlap.as_ref().and(plain("overlap"))),
@@ -153,7 +162,10 @@ pub(super) const KEYS: &[Key] = &[
     key("hooks.after_start", Allowed, |spec| list(hooks(spec)?.after_start.clone())),
     key("hooks.timeout", Allowed, |spec| duration(hooks(spec)?.timeout)),
     // [distribution]
-    key("distribution.mode", Forbidden, |spec| plain(distribution(spec)?.mode.word())),
+    key("distribution.mode", Forbidden, |spec| match distribution(spec) {
+        Some(distribution) => plain(distribution.mode.word()),
+        None => opt_out(spec, DerivedKey::Distribution, "release"),
+    }),
     key("distribution.name", Forbidden, |spec| plain(spec.distribution.name.as_deref()?)),
     key("distribution.port", Forbidden, |spec| plain(u32::from(spec.distribution.port?))),
     key("distribution.certificate_lifetime", Forbidden, |spec| {
@@ -189,10 +201,22 @@ pub(super) const KEYS: &[Key] = &[
     }),
     key("proxy.default_certificate", Forbidden, |spec| flag(spec.proxy.as_ref()?.default_certificate)),
     key("proxy.request_log", Forbidden, |spec| flag(spec.proxy.as_ref()?.request_log)),
-    key("proxy.failover", Forbidden, |spec| flag(spec.has_failover())),
+    key("proxy.failover", Forbidden, |spec| {
+        flag(spec.has_failover()).or_else(|| opt_out(spec, DerivedKey::Failover, false))
+    }),
     key("proxy.allow", Forbidden, |spec| list(spec.proxy.as_ref()?.allow.clone())),
     key("proxy.password", Forbidden, |spec| plain(format!("{{{{secret.{}}}}}", spec.password_secret()?))),
 ];
+
+/// The value of the key with this full name.
+pub(super) fn value_of(spec: &AppSpec, name: &str) -> Option<Value> {
+    KEYS.iter().find(|key| key.name == name).and_then(|key| (key.value)(spec))
+}
+
+/// The value that turns a default off, if the spec's file sets the key.
+fn opt_out(spec: &AppSpec, key: DerivedKey, value: impl Into<Value>) -> Option<Value> {
+    spec.sets(key).then(|| value.into())
+}
 
 fn plain(value: impl Into<Value>) -> Option<Value> {
     Some(value.into())

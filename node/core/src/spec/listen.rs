@@ -26,7 +26,7 @@ pub const SOCKET_DESCRIPTOR: i32 = 64;
 static OWN_PORT: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"\{\{\s*app\.port\s*\}\}").expect("a regular expression"));
 
-const DEFAULT_DRAIN: Duration = Duration::from_secs(30);
+pub(super) const DEFAULT_DRAIN: Duration = Duration::from_secs(30);
 
 /// How clients reach an app. A change takes effect with a rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -234,11 +234,13 @@ pub(super) fn listen(root: &mut Section<'_, '_>) -> Option<Listen> {
     Some(Listen { address: address.unwrap_or_default(), by, ports })
 }
 
-pub(super) fn overlap(upgrade: &mut Section<'_, '_>) -> Option<Overlap> {
+/// Returns the settings of an overlap, and the drain of a stop and start if the spec sets one.
+pub(super) fn restart(upgrade: &mut Section<'_, '_>) -> (Option<Overlap>, Option<Duration>) {
     let overlaps = upgrade.choice("restart", &[("stop", false), ("overlap", true)], false);
-    if !overlaps && upgrade.has("drain") {
-        upgrade.reject("drain", "allowed only with `restart = \"overlap\"`; a hold uses `hold_drain`");
+    let mut duration = |key| upgrade.has(key).then_some(upgrade.duration(key, NOT_NEGATIVE, DEFAULT_DRAIN));
+    let (drain, hold_drain) = (duration("drain"), duration("hold_drain"));
+    match overlaps {
+        true => (Some(Overlap { drain: drain.unwrap_or(DEFAULT_DRAIN) }), hold_drain),
+        false => (None, hold_drain.or(drain)),
     }
-    let drain = upgrade.duration("drain", NOT_NEGATIVE, DEFAULT_DRAIN);
-    overlaps.then_some(Overlap { drain })
 }

@@ -3,6 +3,8 @@
 
 pub(crate) mod app;
 mod check;
+mod defaults;
+mod derived;
 pub(crate) mod distribution;
 mod domains;
 mod entries;
@@ -33,6 +35,8 @@ mod write;
 pub use check::{
     InvalidSecret, check_package, check_secret, check_secret_name, check_variable_size, is_https,
 };
+pub use defaults::{BIND_VARIABLE, ReleaseTraits, RunningDistribution, SIGNING_KEY};
+pub use derived::{Derived, DerivedKey, DistributionReason, read};
 pub use distribution::{Distribution, DistributionMode, MODE_VARIABLE};
 pub use domains::listed_name;
 pub use gates::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
@@ -54,7 +58,7 @@ pub use template::{NodeVariables, secrets_in};
 pub use window::Window;
 pub use write::to_toml;
 
-pub use app::{AppSpec, DriverKind, HealthCheck, HealthPolicy, Paths, Probe, ServiceKind};
+pub use app::{AppSpec, DataLayout, DriverKind, HealthCheck, HealthPolicy, Paths, Probe, ServiceKind};
 pub use upgrade::{
     AfterLoad, AlreadyUnhealthy, ExplicitRefusals, HotOptions, HotPolicy, MAX_HOLD, MethodPolicy, OldCode,
     OnFailure, Orphan, Permanent, PreflightPolicy, Promote, Stateful, Unreachable, UpgradePolicy,

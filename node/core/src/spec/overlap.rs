@@ -79,10 +79,13 @@ pub(super) fn check_together(root: &Section<'_, '_>, spec: &AppSpec) {
             format_args!("{name}: a variable cannot contain both a secret and {{{{app.port}}}}"),
         );
     }
-    if spec.is_behind_proxy() && has_two_ports && !spec.environment.values().any(|text| names_port(text)) {
+    // Unless the spec sets PORT, relupd does.
+    let gets_port =
+        !spec.environment.contains_key("PORT") || spec.environment.values().any(|text| names_port(text));
+    if spec.is_behind_proxy() && has_two_ports && !gets_port {
         root.reject(
             "proxy",
-            "has two ports, but no variable passes {{app.port}} to the app; add `PORT = \"{{app.port}}\"` to `[environment]`",
+            "has two ports, but no variable passes {{app.port}} to the app; remove PORT from `[environment]`",
         );
     }
     let Some(Overlap { drain }) = overlap else { return };

@@ -1,12 +1,12 @@
 //! Parses an app's spec and reports all errors at once. `docs/examples/app.toml` shows the layout.
 
 use super::app::{
-    AppSpec, DEFAULT_STOP_GRACE, DriverKind, HealthCheck, HealthPolicy, Paths, Probe, ServiceKind,
+    AppSpec, DEFAULT_STOP_GRACE, DataLayout, DriverKind, HealthCheck, HealthPolicy, Paths, Probe, ServiceKind,
 };
 use super::check;
 use super::distribution::distribution;
 use super::gates::gates;
-use super::listen::{listen, names_port, overlap, with_port};
+use super::listen::{listen, names_port, restart, with_port};
 use super::memory::MemoryMax;
 use super::min_healthy::min_healthy;
 use super::overlap::check_together;
@@ -14,8 +14,8 @@ use super::programs::programs;
 use super::proxy::proxy;
 use super::template::{self, check_text};
 use super::upgrade::{
-    AfterLoad, AlreadyUnhealthy, ExplicitRefusals, HotPolicy, MAX_HOLD, MethodPolicy, OldCode, OnFailure,
-    Orphan, Permanent, PreflightPolicy, Promote, Stateful, Unreachable, UpgradePolicy,
+    AfterLoad, AlreadyUnhealthy, ExplicitRefusals, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan,
+    Permanent, PreflightPolicy, Promote, Stateful, Unreachable, UpgradePolicy,
 };
 use super::window::Window;
 use crate::chain;
@@ -70,10 +70,15 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
         Some(name) => check::is_plain(name).unwrap_or_else(|error| root.reject("user", error)),
         None => {}
     }
-    let keep = root.has("keep").then_some(root.integer("keep", 1..=MAX_KEEP, 1));
+    let keep = match root.is_word("keep", "all") {
+        true => None,
+        false => root.has("keep").then_some(root.integer("keep", 1..=MAX_KEEP, 1)),
+    };
     let packages = packages(root);
     let mut nodes = root.section("nodes");
     let placement = trimmed(nodes.string_map("labels"));
+    let layouts = [("per-host", Some(DataLayout::PerHost)), ("replicated", Some(DataLayout::Replicated))];
+    let data = nodes.choice("data", &layouts, None);
     nodes.finish();
     let (driver, arguments) = driver(root);
     let (service, stop_grace, memory_max) = service(root, name.as_ref(), follows_setup);
@@ -98,6 +103,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
         name: name?,
         release: release?,
         placement,
+        data,
         root: release_root.or_else(|| follows_setup.then(String::new))?,
         driver: driver?,
         service: service?,
@@ -120,6 +126,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
         min_healthy,
         restart_stuck,
         authors: Arc::default(),
+        derived: None,
     };
     check_together(root, &spec);
     Some(spec)
@@ -253,15 +260,18 @@ fn environment(root: &mut Section<'_, '_>) -> BTreeMap<String, String> {
 
 fn health(section: &mut Section<'_, '_>, has_ports: bool) -> HealthPolicy {
     HealthPolicy {
-        interval: section.duration("interval", POSITIVE, 5 * SECOND),
+        interval: section.duration("interval", POSITIVE, HealthPolicy::UNSET_INTERVAL),
         healthy_after: section.integer("healthy_after", 1..=1000, 2),
-        unhealthy_after: section.integer("unhealthy_after", 1..=1000, 3),
+        unhealthy_after: section.integer("unhealthy_after", 1..=1000, HealthPolicy::UNSET_UNHEALTHY_AFTER),
         start_grace: section.duration("start_grace", NOT_NEGATIVE, 30 * SECOND),
         checks: checks(section, has_ports),
     }
 }
 
 fn restart_after(section: &mut Section<'_, '_>, policy: &HealthPolicy) -> Option<Duration> {
+    if section.is_word("restart_after", "never") {
+        return None;
+    }
     let is_set = section.has("restart_after");
     let restart_after = section.duration("restart_after", NOT_NEGATIVE, Duration::MAX);
     let shortest = policy.interval.saturating_mul(policy.unhealthy_after).max(10 * SECOND);
@@ -279,8 +289,8 @@ fn restart_after(section: &mut Section<'_, '_>, policy: &HealthPolicy) -> Option
 
 fn restart_stuck(section: &mut Section<'_, '_>, restart_after: Option<Duration>) -> bool {
     let restart_stuck = section.boolean("restart_stuck").unwrap_or_default();
-    if restart_stuck && restart_after.is_none() {
-        section.reject("restart_stuck", "needs a time to wait; add `restart_after = \"60s\"` to [health]");
+    if restart_stuck && restart_after.is_none() && section.has("restart_after") {
+        section.reject("restart_stuck", "needs a time to wait; remove `restart_after` from [health]");
     }
     restart_stuck
 }
@@ -391,7 +401,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
     if section.has("already_sick") {
         section.refuse("already_sick", "was renamed; write `already_unhealthy` instead");
     }
-    let has_hold_drain = section.has("hold_drain");
+    let (overlap, hold_drain) = restart(&mut section);
     let has_canary_bake = section.has("canary_bake");
     let policy = UpgradePolicy {
         method: section.choice("method", &methods, MethodPolicy::Auto),
@@ -403,8 +413,8 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
         ),
         max_in_flight: section.integer("max_in_flight", 1..=MAX_NODES, 1),
         max_unavailable: section.integer("max_unavailable", 0..=MAX_NODES, 0),
-        bake: section.duration("bake", NOT_NEGATIVE, 30 * SECOND),
-        hold_drain: has_hold_drain.then_some(section.duration("hold_drain", NOT_NEGATIVE, Duration::ZERO)),
+        bake: section.duration("bake", NOT_NEGATIVE, UpgradePolicy::UNSET_BAKE),
+        hold_drain,
         canary_bake: has_canary_bake.then_some(section.duration("canary_bake", NOT_NEGATIVE, 30 * SECOND)),
         permanent: section.choice(
             "permanent",
@@ -428,7 +438,7 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
             require_hardening: required_hardening(&mut section),
         }),
         hot: Box::new(hot(&mut section)),
-        overlap: overlap(&mut section).map(Box::new),
+        overlap: overlap.map(Box::new),
         gates: gates(&mut section).map(Box::new),
         window: windows(&mut section).into(),
         branches: section.boolean("branches").unwrap_or_default(),
@@ -437,14 +447,13 @@ fn upgrade(root: &mut Section<'_, '_>) -> UpgradePolicy {
     if waits && policy.hot.old_code_wait >= policy.progress_deadline {
         section.reject("old_code_wait", "must be shorter than `progress_deadline`, which expires first");
     }
-    let time_for_restart = policy.progress_deadline.min(MAX_HOLD);
-    if policy.hold_drain.is_some_and(|drain| drain > time_for_restart / 2) {
+    if policy.hold_drain.is_some_and(|drain| drain > policy.longest_hold_drain()) {
         section.reject(
-            "hold_drain",
+            if section.has("hold_drain") { "hold_drain" } else { "drain" },
             format_args!(
                 "must be at most {}, so that the restart fits in the hold and in `progress_deadline`; for longer \
                  requests, use `restart = \"overlap\"`",
-                duration::format(time_for_restart / 2)
+                duration::format(policy.longest_hold_drain())
             ),
         );
     }

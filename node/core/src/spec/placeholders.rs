@@ -25,7 +25,8 @@ struct SpecValue<'s> {
 impl AppSpec {
     /// Fails if this spec has a placeholder or a password that the `stored` one lacks. The error quotes no value.
     pub fn check_added_values(&self, stored: Option<&Self>, format: Format) -> Result<(), Message> {
-        let known = stored.map(Self::values).unwrap_or_default();
+        let stored = stored.map(Self::as_written);
+        let known = stored.as_ref().map(Self::values).unwrap_or_default();
         let mut problems = Vec::new();
         for value in self.values().iter().filter(|value| !known.contains(value)) {
             ensure!(

@@ -64,10 +64,18 @@ pub(super) fn proxy(
         Some(&[a, b]) if a != b => Ok([a, b]),
         Some(_) => Err("expected the app's port, or two different ports for {{app.port}}, e.g. [4001, 4002]"),
         None if environment.values().any(|value| names_port(value)) => Ok(app.map_or([1, 2], default_ports)),
-        None => checked.and_then(|(_, port)| port.parse().ok()).map(|port| [port, port]).ok_or(
-            "the app's port is unknown; pass one in `[environment]`, as in `PORT = \"{{app.port}}\"`, or set \
-             the port that the app listens on, as in `ports = [4000]`",
-        ),
+        None => {
+            let fixed =
+                checked.map(|(_, port)| port).into_iter().chain(environment.get("PORT").map(String::as_str));
+            match fixed.into_iter().find_map(|port| port.parse().ok()) {
+                Some(port) => Ok([port, port]),
+                None if environment.contains_key("PORT") => Err(
+                    "the app's port is unknown; remove PORT from `[environment]`, or set the port that the app listens \
+                     on, as in `ports = [4000]`",
+                ),
+                None => Ok(app.map_or([1, 2], default_ports)),
+            }
+        }
     };
     let ports = ports.and_then(|ports| match ports.iter().any(|port| [80, 443].contains(port)) {
         true => Err("the proxy listens on ports 80 and 443; make the app listen on another port"),

@@ -2,6 +2,7 @@
 //! which takes effect as soon as it is applied.
 
 use super::app::{AppSpec, DriverKind, ServiceKind};
+use super::derived::Derived;
 use super::distribution::Distribution;
 use super::template::{names_label, secrets_in};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +23,11 @@ impl AppSpec {
             distribution: Box::new(Distribution {
                 mode: other.distribution.mode,
                 ..*self.distribution.clone()
+            }),
+            derived: self.derived.as_deref().map(|own| {
+                let variables =
+                    other.derived.as_ref().map(|other| other.variables.clone()).unwrap_or_default();
+                Box::new(Derived { variables, ..own.clone() })
             }),
             ..self.clone()
         }

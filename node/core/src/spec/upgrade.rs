@@ -1,7 +1,7 @@
 //! `[upgrade]`: how a rollout proceeds.
 
 use super::gates::{GateAction, Gates};
-use super::listen::Overlap;
+use super::listen::{DEFAULT_DRAIN, Overlap};
 use super::window::Window;
 use crate::checks::{CheckName, CheckPolicy};
 use relupd_release::saved;
@@ -66,10 +66,25 @@ pub struct UpgradePolicy {
 }
 
 impl UpgradePolicy {
+    /// The `bake` of a spec without that key, before relupd has chosen its own. Format 15 keeps it.
+    pub(super) const UNSET_BAKE: Duration = Duration::from_secs(30);
+
     /// How long an instance may take to finish its requests while the proxy holds new ones.
     #[must_use]
     pub fn hold_drain(&self) -> Duration {
-        self.hold_drain.unwrap_or(Duration::from_secs(10))
+        let drain = self.overlap.as_ref().map_or(DEFAULT_DRAIN, |overlap| overlap.drain);
+        self.hold_drain.unwrap_or_else(|| drain.min(self.longest_hold_drain()))
+    }
+
+    /// The restart has to fit in the hold, and in `progress_deadline`.
+    pub(super) fn longest_hold_drain(&self) -> Duration {
+        self.progress_deadline.min(MAX_HOLD) / 2
+    }
+
+    /// How long an instance with slow requests keeps serving, in the hope that they end before the hold begins.
+    #[must_use]
+    pub fn serving_drain(&self) -> Duration {
+        self.hold_drain().min(self.progress_deadline / 5)
     }
 
     /// How long a node keeps trying to reach a safe point. It tries for longer if it cannot fall back to a restart.

@@ -4,12 +4,15 @@ use super::app::AppSpec;
 use super::keys::KEYS;
 use toml::{Table, Value};
 
-/// Prints a spec with its defaults. Applying the result gives the same spec, so a key that changes how deploys behave even
-/// if it is set to its default is printed only if the spec sets it.
+/// Prints a spec with its fixed defaults, but without the values that relupd derives. Applying the result gives the same
+/// spec, so a key that changes how deploys behave even if it is set to its default is printed only if the spec sets it.
 #[must_use]
 pub fn to_toml(spec: &AppSpec) -> String {
     let mut root = Table::new();
-    for key in KEYS {
+    let spec = &spec.as_written();
+    let is_derived =
+        |name| spec.derived.iter().flat_map(|derived| &derived.keys).any(|key| key.name() == name);
+    for key in KEYS.iter().filter(|key| !is_derived(key.name)) {
         if let Some(value) = (key.value)(spec) {
             insert(&mut root, key.name, value);
         }

@@ -31,6 +31,7 @@ use crate::state::rollout::purpose::Purpose;
 use crate::state::rollout::task::TaskReport;
 use crate::state::webhook::alert::{Alert, AlertStart};
 use crate::state::webhook::delivery::{Delivery, WebhookSettings};
+use crate::storage::HostData;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -176,6 +177,25 @@ pub enum Command {
         name: String,
         value: Vec<u8>,
         keys: BTreeMap<NodeId, Vec<u8>>,
+    },
+    /// Like `SetSecret`, but never replaces a value.
+    SetGeneratedSecret {
+        app: AppName,
+        name: String,
+        value: Vec<u8>,
+        keys: BTreeMap<NodeId, Vec<u8>>,
+    },
+    /// What a host has found out about the data of its instance.
+    ReportData {
+        node: NodeId,
+        app: AppName,
+        data: HostData,
+    },
+    /// No process took over this global name when the old instance of an overlap stopped.
+    ReportLostName {
+        node: NodeId,
+        app: AppName,
+        name: String,
     },
     RemoveSecret {
         app: AppName,

@@ -21,7 +21,11 @@ impl Command {
             Self::Fenced { command, .. } => command.since(),
             Self::ApplyApp { spec } => spec.format(),
             Self::SavePlan { secrets, .. } if !secrets.is_empty() => Format::OF_0_7,
-            Self::ChangeDomains { .. } | Self::SetRunsProxy { .. } => Format::OF_0_7,
+            Self::ChangeDomains { .. }
+            | Self::SetRunsProxy { .. }
+            | Self::SetGeneratedSecret { .. }
+            | Self::ReportData { .. }
+            | Self::ReportLostName { .. } => Format::OF_0_7,
             Self::SavePlan { proposal, .. } => {
                 highest(proposal.iter().map(|proposal| proposal.spec.format()))
             }

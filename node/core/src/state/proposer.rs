@@ -78,6 +78,8 @@ impl Command {
             | Self::SetRunsProxy { node, .. }
             | Self::ClaimReplacement { node, .. }
             | Self::ClaimStuckReplacement { node, .. }
+            | Self::ReportData { node, .. }
+            | Self::ReportLostName { node, .. }
             | Self::ReportGone { node, .. } => Source::Node(*node),
             Self::ReportTask(report) => Source::Node(report.node),
             Self::AdmitNode { .. }
@@ -115,6 +117,7 @@ impl Command {
             | Self::SetRunning { .. }
             | Self::RemoveApp { .. }
             | Self::SetSecret { .. }
+            | Self::SetGeneratedSecret { .. }
             | Self::RemoveSecret { .. }
             | Self::SettleTask { .. }
             | Self::OverrideAndStart { .. }

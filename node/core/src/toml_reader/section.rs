@@ -66,6 +66,15 @@ impl<'t, 'p> Section<'t, 'p> {
         self.rest.get(key).is_some_and(|entry| matches!(entry.value, DeValue::String(_)))
     }
 
+    /// Whether the key is set to this word, which stands in for a value of another type. If so, it counts as read.
+    pub fn is_word(&mut self, key: &'static str, word: &str) -> bool {
+        let is_it = self
+            .rest
+            .get(key)
+            .is_some_and(|entry| matches!(&entry.value, DeValue::String(text) if text == word));
+        is_it && self.string(key).is_some()
+    }
+
     pub fn string(&mut self, key: &'static str) -> Option<String> {
         match self.take(key)? {
             DeValue::String(text) => Some(text.into_owned()),

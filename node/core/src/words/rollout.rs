@@ -157,6 +157,9 @@ pub fn left_out(reason: &LeftOut) -> String {
         LeftOut::Unhealthy => "unhealthy before the rollout".to_owned(),
         LeftOut::HealthUnknown => "health unknown before the rollout".to_owned(),
         LeftOut::Removed => "removed from the cluster".to_owned(),
+        LeftOut::WithoutData => {
+            "the app keeps its data on another host, which gets this one's requests".to_owned()
+        }
         LeftOut::NotPrepared => {
             "it failed its checks or did not finish them; fix the cause, then run `relupctl node repair NODE`"
                 .to_owned()
@@ -316,6 +319,7 @@ pub fn because(because: &Because) -> String {
         Because::Settings { names } if names.is_empty() => "the current settings are unknown".to_owned(),
         Because::Settings { names } => format!("changed: {}", names.join(", ")),
         Because::Adopted => "the app is not managed by relupd yet".to_owned(),
+        Because::Tasks => "the app is stopped for its tasks, which may open its data files".to_owned(),
         Because::Ordered => "a restart was requested".to_owned(),
         Because::HotRequired { against } => {
             format!("only a hot upgrade is allowed, but {}", self::because(against))

@@ -74,7 +74,8 @@ fn link(source: &Path, directory: &Path, name: &str) -> Result<(), PathError> {
     fail_point::file("link", &path).and_then(|()| fs::hard_link(source, &path)).at(source)
 }
 
-fn read_list(directory: &Path) -> Result<BTreeSet<MemberPath>, PathError> {
+/// The files that were added to an application's directory.
+pub fn read_list(directory: &Path) -> Result<BTreeSet<MemberPath>, PathError> {
     let list = directory.join(LIST);
     if !if_reachable(list.symlink_metadata()).at(&list)?.is_some_and(|found| found.is_file()) {
         return Ok(BTreeSet::new());

@@ -130,6 +130,11 @@ pub trait ReleaseStore: Send + Sync {
         Ok(())
     }
 
+    /// Gives the second release the files that the app has created in the first.
+    async fn carry_over(&self, _: [(ReleaseVersion, Arc<Manifest>); 2]) -> Result<(), DriverError> {
+        Ok(())
+    }
+
     /// Removes releases that were placed for plans and are no longer needed. Returns whether any remain.
     async fn remove_unplanned(&self, _is_wanted: &Wanted) -> Result<bool, DriverError> {
         Ok(false)

@@ -15,6 +15,9 @@ use std::process::Command;
 /// Where `systemctl set-property --runtime` writes its drop-ins.
 const DROP_INS: &str = "/run/systemd/system.control";
 
+/// relupd-app@.service puts every app in it.
+const SLICE: &str = "system-relupd.slice";
+
 pub fn run(app: &AppName) -> Result<(), Message> {
     let limits =
         Limits::read(app).ok_or_else(|| message!("the daemon has not requested valid limits for {app}"))?;
@@ -46,6 +49,13 @@ pub fn run(app: &AppName) -> Result<(), Message> {
         }
     }
 
+    // The limit must not kill an app that already uses the reserve.
+    if let Some(total) =
+        memory::total().filter(|total| limits.leaves_reserve && memory::available() > Some(reserve(*total)))
+    {
+        set(SLICE, &[format!("MemoryMax={}", total - reserve(total))])?;
+    }
+
     let mut denied = vec!["SocketBindDeny=".to_owned()];
     denied.extend(limits.denied_ports.iter().map(|port| format!("SocketBindDeny=tcp:{port}")));
     for unit in slots.iter().chain(&jobs) {
@@ -59,6 +69,12 @@ pub fn run(app: &AppName) -> Result<(), Message> {
         systemctl(&["daemon-reload"])?;
     }
     Ok(())
+}
+
+/// The memory that the apps leave to relupd, the proxy and the system, so that a leak restarts an app instead of freezing
+/// the host.
+fn reserve(total: u64) -> u64 {
+    (total / 10).clamp(256 << 20, 2 << 30).min(total / 3)
 }
 
 /// A slot's limit, given what its own VM and that of the other slot use. `None` leaves it as it is.

@@ -17,6 +17,9 @@ pub struct Limits {
     /// For both slots together.
     pub memory: Option<MemoryMax>,
     pub denied_ports: BTreeSet<u16>,
+    /// All apps together leave the host a reserve of memory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub leaves_reserve: bool,
 }
 
 impl Limits {
@@ -27,7 +30,11 @@ impl Limits {
         let neighbors =
             state.apps.values().filter(|other| other.running && other.instances.contains_key(&node));
         let taken = BTreeSet::from_iter(neighbors.flat_map(slot_ports));
-        Self { memory: app.spec.memory_max, denied_ports: &taken - &slot_ports(app) }
+        Self {
+            memory: app.spec.memory_max,
+            denied_ports: &taken - &slot_ports(app),
+            leaves_reserve: app.spec.derived.is_some(),
+        }
     }
 
     /// Returns the memory limit on this host, in bytes.

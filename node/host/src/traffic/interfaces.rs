@@ -26,6 +26,9 @@ pub trait AppProxy: Debug + Send + Sync {
 
     /// The spec's `upgrade.hold_drain`.
     fn hold_drain(&self) -> Duration;
+
+    /// How long an instance that is about to stop keeps serving while it has slow requests.
+    fn serving_drain(&self) -> Duration;
 }
 
 /// The VMs in an app's two slots.

@@ -50,6 +50,10 @@ const OVERLAP_POLL: Duration = Duration::from_millis(250);
 /// If requests are still open after this long, a held upload may be blocking them.
 const UPLOADS_HELD: Duration = Duration::from_secs(1);
 
+/// A request that outlasts a hold of this length is slow.
+const BRIEF_HOLD: Duration = Duration::from_secs(1);
+const BETWEEN_HOLDS: Duration = Duration::from_secs(5);
+
 /// Held requests check their route at least this often.
 const ROUTE_CHECK: Duration = Duration::from_millis(100);
 
@@ -169,6 +173,9 @@ impl Traffic {
             sleep(failover::NOTICE).await;
         }
         let closed = Closed(self);
+        let patience = self.proxy.as_ref().map(|proxy| proxy.serving_drain()).unwrap_or_default();
+        let _or_still_slow =
+            self.within_grace(slot, timeout(patience, self.outlast_slow_requests(slot))).await;
         let is_holding = match self.announce(slot, false).await {
             Ok(None) => return closed,
             Ok(Some(route)) if route.slot == slot => route.action == Action::Hold,
@@ -188,6 +195,26 @@ impl Traffic {
         }
         fail_point::step("proxy", "drained").await;
         closed
+    }
+
+    /// Returns once a hold would be short. As long as requests outlast a brief one, the instance keeps serving, so that
+    /// one slow request does not make every visitor wait.
+    async fn outlast_slow_requests(&self, slot: Slot) {
+        while self.open_requests(slot).await.is_some_and(|open| open > 0)
+            && matches!(self.announce(slot, false).await, Ok(Some(route)) if route.slot == slot && route.action == Action::Hold)
+            && timeout(BRIEF_HOLD, self.until_idle(slot)).await.is_err()
+        {
+            let slow = self.open_requests(slot).await;
+            self.stopping.send_replace(None);
+            let _logged = self.follow_or_warn().await;
+            let has_one_ended = async {
+                while self.open_requests(slot).await >= slow {
+                    sleep(OVERLAP_POLL).await;
+                }
+            };
+            // New requests hide that on a busy instance.
+            let _or_busy = timeout(BETWEEN_HOLDS, has_one_ended).await;
+        }
     }
 
     async fn announce(&self, slot: Slot, takes_uploads: bool) -> Result<Option<Route>> {

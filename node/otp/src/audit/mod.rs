@@ -1,7 +1,6 @@
 //! Finds security exposures in and around an app's VM. The facts come from the kernel and the VM, never from the
 //! configuration. Evaluating them has no side effects.
 
-pub mod data_files;
 pub mod ports;
 pub mod report;
 pub mod runtime;

@@ -3,6 +3,8 @@
 use crate::launcher::arguments::{self, Comments};
 use crate::launcher::copy_files::{CopyAction, CopyArgs};
 use crate::launcher::distribution::INTERFACE;
+use crate::launcher::evaluate::NAME_FLAGS;
+use crate::launcher::identity::NO_NAME;
 use crate::launcher::managed;
 use crate::launcher::rehearsal::ScriptArgs;
 use crate::launcher::script::{ScriptKind, StartScript};
@@ -14,6 +16,7 @@ use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_host::files::{AtPath as _, PathError, blocking, read_optional};
 use relupd_host::launcher::error::LaunchError;
 use relupd_host::tasks::TaskHost;
+use relupd_release::ids::ErtsVersion;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
@@ -63,6 +66,25 @@ pub async fn task_command(
         }
         _ => Ok([program.into()].into_iter().chain(arguments.iter().map(OsString::from)).collect()),
     }
+}
+
+/// The variable that starts the VM of a task's `command` under this node name. It accepts no connections.
+#[must_use]
+pub fn name_variable(
+    host: &TaskHost,
+    command: &[OsString],
+    erts: Option<&ErtsVersion>,
+    name: &str,
+) -> Option<(String, String)> {
+    let kind = if name.contains(['.', ':']) { "-name" } else { "-sname" };
+    let variable = match command.first().is_some_and(|program| *program == host.relupd) {
+        true => NAME_FLAGS.to_owned(),
+        // `erlexec` reads it like ERL_AFLAGS, which scripts often overwrite.
+        false => erts
+            .and_then(ErtsVersion::otp)
+            .map_or_else(|| "ERL_AFLAGS".to_owned(), |otp| format!("ERL_OTP{otp}_FLAGS")),
+    };
+    (name != NO_NAME).then(|| (variable, format!("{kind} {name} -dist_listen false -start_epmd false")))
 }
 
 /// Whether the release's start script completes files that end in `.src`.
@@ -130,7 +152,8 @@ pub(crate) fn opens_distribution(
     // Only the app can read the rendered configuration of a release in the shared layout. Such a VM counts as open.
     let is_configured =
         read("sys.config").is_ok_and(|text| String::from_utf8_lossy(&text).contains(INTERFACE));
-    let is_bound = has(INTERFACE) || is_configured;
+    let is_bound =
+        has(INTERFACE) || is_configured || environment.contains_key(relupd_core::spec::BIND_VARIABLE);
     Ok(is_named && !is_bound && !has("_tls") && !has("-dist_listen"))
 }
 

@@ -31,6 +31,8 @@ pub(super) fn explain(output: &str, mode: DistributionMode) -> Message {
         failure.with_hint(format!(
             "relupd has started Erlang distribution over TLS; if the app starts or configures it itself, {own}"
         ))
+    } else if mode.has_tls() && has(&["already_started", "already started"]) {
+        failure.with_hint("in an overlap, the old instance may still have a global name; if so, set `upgrade.restart = \"stop\"`")
     } else if has(&READ_ONLY) || (has(&DENIED) && has(&["/versions/"])) {
         failure.with_hint(
             "under relupd, an app cannot write in its release; write to the working directory, or list the path in \

@@ -112,7 +112,10 @@ fn exec_app(mut command: Command, given: &[OsString], handover: &Handover) -> Re
         let additions = Additions { hook: Some(&link.boot_hook()), has_tls: mode.has_tls() };
         *boot = boot_script::copy([&own, Path::new(boot)], additions, Ok(private))?.into();
     }
-    let (all, is_local) = with_distribution(&given, handover, is_name_taken)?;
+    let (mut all, is_local) = with_distribution(&given, handover, is_name_taken)?;
+    if !is_local && !mode.is_closed() {
+        super::bind::bind(&mut all, &mut command);
+    }
     let resolver = handover.scratch().join(RESOLVER);
     if is_local {
         command.envs(epmd_variables());

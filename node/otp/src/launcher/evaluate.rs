@@ -2,6 +2,7 @@
 //! the release's applications and their configuration without starting them, and evaluates the expressions.
 
 use super::arguments;
+use super::arguments::of_variable;
 use super::rehearsal::ScriptArgs;
 use super::script::{ErlexecTask, Handover};
 use super::test_boot::{all_arguments, remove_app_flags};
@@ -11,6 +12,9 @@ use relupd_host::launcher::exec::execute;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::Command;
+
+/// Holds the flags that give the VM the app's node name. The script's helper VMs must not get them.
+pub(crate) const NAME_FLAGS: &str = "RELUPD_NAME_FLAGS";
 
 /// Its arguments follow the start script's: the word `evaluate`, the expressions and the code path.
 const EVALUATE: &str = r#"
@@ -51,6 +55,7 @@ pub(super) fn exec_vm(
     for parameter in ["sync_nodes_mandatory", "sync_nodes_optional"] {
         command.args(["-kernel", parameter, "[]"]);
     }
+    command.args(of_variable(std::env::var_os(NAME_FLAGS)));
     let libraries = handover.tree.join("lib");
     let entries =
         std::fs::read_dir(&libraries).and_then(|entries| entries.collect::<std::io::Result<Vec<_>>>());

@@ -24,7 +24,7 @@ use std::process::Command;
 const MARK: &str = "identity: ";
 
 /// The name of a VM without distribution.
-const NO_NAME: &str = "nonode@nohost";
+pub(crate) const NO_NAME: &str = "nonode@nohost";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Identity {

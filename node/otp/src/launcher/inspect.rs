@@ -1,14 +1,11 @@
 //! `relupd inspect`: reads facts about a VM from `/proc`. Runs as the app's user, because other users lack access.
 
 use super::dumps::is_being_written;
-use crate::audit::data_files::{self, DataFile};
 use crate::audit::sockets::{EPMD_PORT, ListeningSocket};
-use data_files::data_files;
-use relupd_core::ids::{AppName, Digest};
-use relupd_host::redact::fingerprint;
+use relupd_core::ids::AppName;
 use relupd_host::service::process::variables_of;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -37,33 +34,6 @@ pub struct ProcessFacts {
     pub public_configuration: BTreeSet<PathBuf>,
     /// The runtime system's `bin` directory.
     pub programs: PathBuf,
-    #[serde(flatten)]
-    pub holdings: Holdings,
-}
-
-/// What a VM has that the next one may need.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Holdings {
-    pub data_files: Vec<DataFile>,
-    /// Its working directory.
-    pub directory: PathBuf,
-    /// Fingerprints, by name.
-    pub variables: BTreeMap<String, Digest>,
-}
-
-impl Holdings {
-    /// Fails if the process has exited or belongs to another user.
-    pub(crate) fn of(pid: u32) -> io::Result<Self> {
-        let variables = variables_of(pid)?;
-        Ok(Self {
-            data_files: data_files(pid)?,
-            directory: fs::read_link(format!("/proc/{pid}/cwd"))?,
-            variables: variables
-                .iter()
-                .map(|(name, value)| (name.clone(), fingerprint(name, value)))
-                .collect(),
-        })
-    }
 }
 
 /// Fails if the process has exited or belongs to another user.
@@ -114,7 +84,6 @@ fn read_facts(InspectArgs { app, root, pid }: &InspectArgs) -> io::Result<Proces
         is_dumping: entries(&proc.join("fd")).iter().any(|file| is_being_written(file)),
         public_dumps: dumps.filter_map(public).collect(),
         public_configuration: configuration.filter_map(public).collect(),
-        holdings: Holdings::of(*pid)?,
         programs: proc.join("exe").read_link()?.with_file_name(""),
     })
 }

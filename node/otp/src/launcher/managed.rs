@@ -5,7 +5,7 @@ use super::modules::LinkCode;
 use super::script::ErlexecTask;
 use super::slot;
 use crate::root::peer_list::OwnAppIdentity;
-use relupd_core::spec::{DistributionMode, MODE_VARIABLE};
+use relupd_core::spec::{BIND_VARIABLE, DistributionMode, MODE_VARIABLE};
 use relupd_host::launcher::error::{LaunchError, io_error};
 use std::env;
 use std::ffi::{OsStr, OsString};
@@ -43,7 +43,11 @@ pub(super) fn mode() -> DistributionMode {
 /// Start scripts run helper VMs, for example to get the host name. An epmd started by one would never exit.
 pub(super) fn for_helpers(task: &ErlexecTask) -> &'static [&'static str] {
     let starts_no_app = matches!(task, ErlexecTask::Identify | ErlexecTask::Evaluate { .. });
-    if mode().is_closed() || starts_no_app { &["-start_epmd", "false", "-dist_listen", "false"] } else { &[] }
+    if mode().is_closed() || starts_no_app || env::var_os(BIND_VARIABLE).is_some() {
+        &["-start_epmd", "false", "-dist_listen", "false"]
+    } else {
+        &[]
+    }
 }
 
 /// Returns the arguments for the VM that `command` starts. With TLS, its boot script must be a copy from `boot_script`.

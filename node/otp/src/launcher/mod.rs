@@ -2,6 +2,7 @@
 
 pub(crate) mod arguments;
 pub mod ask;
+mod bind;
 pub mod boot;
 mod boot_script;
 mod by_link;
@@ -10,6 +11,7 @@ pub(crate) mod distribution;
 pub mod dumps;
 pub mod erlexec;
 pub mod evaluate;
+pub mod holdings;
 mod home;
 pub mod identity;
 pub mod inspect;

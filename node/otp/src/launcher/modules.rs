@@ -9,11 +9,12 @@ use std::os::fd::AsRawFd;
 use std::path::Path;
 
 /// Compiled from the `.erl` files in the same directory.
-const MODULES: [(&str, &[u8]); 39] = [
+const MODULES: [(&str, &[u8]); 40] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
     ("relupd_cluster", include_bytes!("../vm/relupd_cluster.beam")),
+    ("relupd_data", include_bytes!("../vm/relupd_data.beam")),
     ("relupd_mnesia", include_bytes!("../vm/relupd_mnesia.beam")),
     ("relupd_plain_dist", include_bytes!("../vm/relupd_plain_dist.beam")),
     ("relupd_exposure", include_bytes!("../vm/relupd_exposure.beam")),

@@ -3,12 +3,11 @@
 use super::WHAT;
 use super::files::check_peer_list;
 use super::skipped_call::check_skipped_call;
-use crate::audit::data_files::{DataFile, DataKind};
 use crate::audit::list_paths;
 use crate::configuration::Renderer;
 use crate::error::Result;
+use crate::launcher::holdings::Holdings;
 use crate::launcher::identity::{Identity, node_name};
-use crate::launcher::inspect::Holdings;
 use crate::launcher::rehearsal::ScriptArgs;
 use crate::launcher::render_line::RenderLine;
 use crate::queries::app_vm::AppVm;
@@ -22,6 +21,7 @@ use relupd_core::frozen_text::DROPPED_VARIABLES;
 use relupd_core::ids::{Digest, ReleaseVersion};
 use relupd_core::slots::Slot;
 use relupd_core::spec::DistributionMode;
+use relupd_core::storage::{DataFile, DataKind};
 use relupd_core::{chain, message};
 use relupd_host::driver::backend::NextStart;
 use relupd_host::driver::checks::warning;
@@ -51,7 +51,7 @@ const MAX_LEN: usize = 350;
 /// The release files that can set the VM's node name.
 const NAMING_FILES: [&str; 3] = ["vm.args", "vm.args.src", "env.sh"];
 
-pub(crate) struct DataChecks {
+pub struct DataChecks {
     pub(crate) settings: Arc<ErlangSettings>,
     pub(crate) vm: VmClient,
     pub(crate) service: Arc<dyn Service>,
@@ -114,13 +114,14 @@ impl DataChecks {
         Ok(checks)
     }
 
-    /// The daemon can inspect only its own user's processes. Others are inspected as the app's user.
+    /// The node name that the next VM would have.
+    pub async fn node_name(&self, next: &NextStart<'_>) -> Result<String, String> {
+        Ok(self.identify(next).await?.0.name)
+    }
+
     async fn holdings(&self, pid: u32) -> Result<Holdings, String> {
-        if let Ok(Ok(held)) = blocking(WHAT, move || Ok(Holdings::of(pid))).await {
-            return Ok(held);
-        }
-        match self.app_vm.inspect(pid, INSPECT_TIMEOUT).await {
-            Ok(facts) => Ok(facts.holdings),
+        match self.app_vm.holdings(pid).await {
+            Ok(held) => Ok(held),
             // A VM that has exited in the meantime holds nothing.
             Err(_) if matches!(process::arguments(pid), Ok(None)) => Ok(Holdings::default()),
             Err(error) => Err(chain(&error)),
@@ -235,8 +236,15 @@ fn shared_files(files: OpenFiles<'_>) -> CheckResult {
     if let Some(tables) = listed(files, DataKind::Dets) {
         return failed(format!("DETS has {tables} open; writes from a second VM would lose data"), remedy);
     }
+    if let Some(file) = files.iter().find(|file| matches!(file.kind, DataKind::File | DataKind::Raft)) {
+        return failed(
+            format!("the app keeps data in {file}; writes from a second VM would lose data"),
+            remedy,
+        );
+    }
+    // A database has locks, and other output does not come back to the app.
     let warning = |paths| warning(format!("both VMs will have {paths} open for writing"));
-    listed(files, DataKind::Other).map_or(CheckResult::Passed, warning)
+    list_paths(files.iter().map(|file| &file.path)).map_or(CheckResult::Passed, warning)
 }
 
 /// `node-name`. `running` is `None` if the app is down; the name then comes from the schemas in its working directory.

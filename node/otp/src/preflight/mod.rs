@@ -2,7 +2,7 @@
 //! The checks for all drivers are in [`relupd_host::driver::checks`].
 
 pub(crate) mod checker;
-pub(crate) mod data;
+pub mod data;
 mod dry_run;
 pub(crate) mod evaluation;
 mod exposure;

@@ -38,11 +38,11 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct AppVm {
     app: AppName,
-    root: PathBuf,
-    relupd: PathBuf,
-    user: Option<(u32, u32)>,
-    link: Link,
-    service: Arc<dyn Service>,
+    pub(super) root: PathBuf,
+    pub(super) relupd: PathBuf,
+    pub(super) user: Option<(u32, u32)>,
+    pub(super) link: Link,
+    pub(super) service: Arc<dyn Service>,
     redirect_failure: watch::Receiver<Option<String>>,
 }
 
@@ -284,6 +284,6 @@ impl AppVm {
     }
 }
 
-fn failed(reason: Message) -> DriverError {
+pub(super) fn failed(reason: Message) -> DriverError {
     DriverError::Failed { what: "querying the VM", reason }
 }

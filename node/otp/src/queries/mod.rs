@@ -3,4 +3,5 @@
 pub mod app_vm;
 pub mod collector;
 mod console;
+pub mod data;
 pub mod dumps;

@@ -106,6 +106,15 @@ fn is_recorded(record: &Record, path: &Path, content: &Content) -> bool {
 }
 
 /// Whether this is a copy that the app has not written to.
+/// Whether the file is still what relupd has copied to `home`.
+pub(crate) fn is_copy(home: &Path, path: &Path) -> bool {
+    let Some((below, record)) = path.strip_prefix(home).ok().zip(read_record(home).ok()) else {
+        return false;
+    };
+    record.contains_key(below)
+        && content(path).is_some_and(|found| is_untouched(home, &record, below, &found))
+}
+
 fn is_untouched(home: &Path, record: &Record, path: &Path, found: &Content) -> bool {
     is_recorded(record, path, found) && !has_journal(home, record, path)
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod assets;
 pub(crate) mod copies;
+pub(crate) mod created;
 pub(crate) mod disk;
 pub mod layout;
 pub mod peer_list;

@@ -167,6 +167,17 @@ impl ReleaseStore for Placer {
         self.place(release).await
     }
 
+    async fn carry_over(&self, releases: [(ReleaseVersion, Arc<Manifest>); 2]) -> Result<()> {
+        let layout = self.root.layout.clone();
+        blocking("carry over the files that the app has created", move || {
+            crate::root::created::carry_over(
+                &layout,
+                releases.each_ref().map(|(version, manifest)| (version, &**manifest)),
+            )
+        })
+        .await
+    }
+
     async fn share_assets(
         &self,
         version: &ReleaseVersion,

@@ -5,6 +5,7 @@
 %% through anyway can only cause a needless restart. Afterwards nothing is traced, and the record is a table.
 -module(relupd_boot).
 -export([start/1, finish/0, await/0, evidence/1, listers/1, knows/1, was_waiting_in/2, replaced/1, enclosing/1, in_application/1]).
+-export([paths/0, has_registered/1]).
 -export([init/2, idle/0]).
 -export_type([fact/0]).
 
@@ -127,6 +128,21 @@ knows(Pid) ->
 was_waiting_in(Module, Name) ->
     has({waiting, {Module, Name}}).
 
+%% When the record ended, in microseconds, and the paths that the boot has read, listed or looked for.
+-spec paths() -> {integer(), [{read | listed | looked, binary()}]} | none.
+paths() ->
+    ask(read, ?LINK_WAITS_MS),
+    try
+        {ets:lookup_element(?MODULE, ended_at, 2), [{Access, Path} || [Access, Path] <- ets:match(?MODULE, {{path, '$1', '$2'}})]}
+    catch
+        error:badarg -> none
+    end.
+
+%% Whether a process on this node had this global name when the record ended.
+-spec has_registered(term()) -> boolean().
+has_registered(Name) ->
+    has({global, Name}).
+
 %% Keeps the record valid after a hot upgrade. If something that the boot used was replaced anyway, a boot of the new
 %% release would also run these callees, and may take other branches. After appups, nothing is known about that.
 -spec replaced([{fact(), NewCallees :: [mfa()]}] | unknown) -> ok.
@@ -237,10 +253,23 @@ facts({code, ensure_loaded, [Module]}) -> [{module, Module}];
 facts({code, _All, []}) -> [{modules, all}];
 facts({application, get_key, [Application, modules | _]}) -> [{modules, Application}];
 facts({application, get_all_key, [Application]}) -> [{modules, Application}];
-facts({file, Function, [Path | _]}) ->
+facts({file, Function, [Path | Options]}) ->
     Kind = case Function of list_dir -> listed; list_dir_all -> listed; _ -> file end,
-    [{Kind, Application, Parts} || {Application, Parts} <- in_application(Path)];
+    [{Kind, Application, Parts} || {Application, Parts} <- in_application(Path)]
+        ++ [{path, Access, Name} || Access <- access(Function, Options), Name <- name(Path)];
 facts(_Call) -> [].
+
+%% A file that is only opened for writing tells the boot nothing.
+access(open, [Modes]) when is_list(Modes) ->
+    Has = fun(Mode) -> lists:member(Mode, Modes) end,
+    [read || not Has(ram), Has(read) orelse not lists:any(Has, [write, append, exclusive])];
+access(open, Modes) -> access(open, [Modes]);
+access(read_file, _Options) -> [read];
+access(read_file_info, _Options) -> [looked];
+access(_ListDir, _Options) -> [listed].
+
+name(Path) ->
+    try [Name || Name <- [unicode:characters_to_binary(filename:flatten(Path))], is_binary(Name)] catch error:_NoPath -> [] end.
 
 %% Lets the app go on before it reads the counters.
 read(#state{acceptors = Acceptors, platform = Platform} = Recorded) ->
@@ -252,6 +281,7 @@ read(#state{acceptors = Acceptors, platform = Platform} = Recorded) ->
                             Module <- Stack ++ [Initial || relupd_sys:is_at_work(Pid)]],
     true = ets:insert(?MODULE, [{{process, Pid}} || Pid <- erlang:processes()] ++ [{{unfinished, Module}} || Module <- Unfinished]),
     true = ets:insert(?MODULE, [{{waiting, Function}} || Pid <- others(State), Function <- relupd_waits:functions(Pid)]),
+    true = ets:insert(?MODULE, [{ended_at, os:system_time(microsecond)} | [{{global, Name}} || Name <- relupd_data:own_names()]]),
     _ = [resume(Pid) || {Pid, paused} <- maps:to_list(Acceptors)],
     receive {stopped, Alias} -> Alias ! Alias after 0 -> ok end,
     _ = process_flag(priority, normal),

@@ -358,6 +358,12 @@ query(limits) ->
     relupd_vitals:limits();
 query({blocked, Milliseconds}) ->
     relupd_vitals:blocked(Milliseconds);
+query(data) ->
+    relupd_data:facts();
+query(boot_names) ->
+    relupd_data:boot_names();
+query({missing_names, Names}) ->
+    relupd_data:missing_names(Names);
 query(exposure) ->
     relupd_exposure:facts();
 query({console, open, {Language, Work}}) ->

@@ -26,6 +26,7 @@ impl LimitedKey<'_> {
             },
             Command::SetRunning { app, .. }
             | Command::SetSecret { app, .. }
+            | Command::SetGeneratedSecret { app, .. }
             | Command::RemoveSecret { app, .. }
             | Command::SetFreeze { app, .. }
             | Command::SetMaintenance { app, .. }

@@ -8,7 +8,7 @@ use relupd_core::spec::{AppSpec, limited_key_may_change};
 impl LimitedKey<'_> {
     /// Fails if the specs differ in a key that a limited key may not change, and names each one.
     pub(super) fn may_change(self, before: &AppSpec, after: &AppSpec) -> Result<(), Denied> {
-        let mut keys = view::settings::changed_keys(before, after);
+        let mut keys = view::settings::changed_by_author(before, after);
         // A secret is listed too when `[environment]` starts or stops using it.
         keys.retain(|key| !limited_key_may_change(key) && !key.starts_with("secret."));
         if keys.is_empty() {

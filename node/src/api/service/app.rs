@@ -88,6 +88,7 @@ impl v1::app_service_server::AppService for AppApi {
         let is_admin = self.0.admit(&request, Role::Admin).is_ok();
         let v1::ApplyAppRequest { spec, consent } = request.into_inner();
         let (spec, mut unheeded) = resolve::spec(&state, &spec, is_admin)?;
+        let spec = Box::pin(super::defaults::complete(&self.0, &state, &spec, None)).await?;
         let spec = risks::to_store(&state, spec, &actor);
         self.0.check_limits(|key, state| key.may_apply(state, &spec))?;
         let name = spec.name.clone();
@@ -193,9 +194,11 @@ impl v1::app_service_server::AppService for AppApi {
         spec::check_secret(&name, &value).map_err(|error| invalid(Message::of(&error)))?;
         let member = self.0.member()?;
         let state = self.0.fresh_state().await?;
-        let version = state.secret_versions(&app).remove(&name);
-        let newest = version.and_then(|version| state.secrets(&app)?.get(&name)?.get(&version));
-        if newest.is_some_and(|newest| member.secrets.open(newest).is_ok_and(|known| known == value)) {
+        let newest = state.newest_secret(&app, &name);
+        // Setting a secret again releases it to the app, even with the same value.
+        if newest.is_some_and(|newest| {
+            newest.origin.is_operator() && member.secrets.open(newest).is_ok_and(|known| known == value)
+        }) {
             let secret = Some(self.secret(&app, &name)?);
             return Ok(Response::new(v1::SetSecretResponse { secret, unchanged: true, replaced: false }));
         }

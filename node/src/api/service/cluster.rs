@@ -11,6 +11,7 @@ use jiff::{SignedDuration, Timestamp};
 use relupd_core::driver::Running;
 use relupd_core::format::Format;
 use relupd_core::ids::{AppName, TokenId};
+use relupd_core::risk::Risk;
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::command::Command;
@@ -139,6 +140,9 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
             {
                 return Err(refused(reason));
             }
+            if !request.force {
+                super::risks::refuse(Risk::loses_data(state, node).as_slice())?;
+            }
             if !request.force
                 && let Some(reason) = view::quorum::removal_costs_quorum(&self.0.observed(), state, node.id)
             {
@@ -210,7 +214,11 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let newest = state.present_nodes().map(|record| record.reads).fold(Format::NEWEST, Format::max);
         let to = state.next_format().unwrap_or(newest);
         self.0.propose(actor, Command::RaiseFormat { to }).await?;
-        Ok(Response::new(v1::RaiseFormatResponse { format: to.0.into(), notes: Vec::new() }))
+        let raised = self.0.local_state()?;
+        Ok(Response::new(v1::RaiseFormatResponse {
+            format: to.0.into(),
+            notes: view::format::gains(&raised),
+        }))
     }
 }
 

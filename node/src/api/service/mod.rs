@@ -5,6 +5,7 @@ mod authority;
 mod certificates;
 mod cluster;
 mod console;
+mod defaults;
 mod domains;
 mod event;
 mod excerpts;

@@ -1,11 +1,13 @@
 //! Creates plans, and asks their nodes for the preflight checks.
 
+use super::defaults;
 use super::{queries, risks};
 use crate::api::context::{ApiContext, Rpc};
 use crate::api::error::{internal, invalid, refused, shown_risks};
 use crate::api::{resolve, view};
 use crate::preflight::{PreflightAnswer, ask_plan, emulator_restarts};
 use relupd_core::format::Format;
+use relupd_core::ids::ReleaseVersion;
 use relupd_core::ids::{Digest, NodeId};
 use relupd_core::risk;
 use relupd_core::rollout::arrange::Skips;
@@ -19,9 +21,11 @@ use relupd_core::state::app::availability::planned_methods;
 use relupd_core::state::command::Applied;
 use relupd_core::state::node::Role;
 use relupd_core::state::rejection::Rejection;
+use relupd_core::state::release::ReleaseId;
 use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::purpose::Purpose;
 use relupd_core::state::rollout::{Exemptions, Plan, Proposal};
+use relupd_core::state::rollout::{Phase, Rollout};
 use relupd_core::{Message, message, words};
 use relupd_proto::api::v1;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,20 +36,26 @@ pub(crate) struct PlanApi(pub(crate) ApiContext);
 
 impl PlanApi {
     /// The spec that the request brings, and the warnings about it.
-    fn proposal(
+    async fn proposal(
         &self,
         state: &ClusterState,
         request: &v1::CreatePlanRequest,
         caller: &Actor,
         is_admin: bool,
     ) -> Result<(Option<Arc<Proposal>>, Vec<String>), Status> {
+        let is_forward = matches!(request.goal(), v1::PlanGoal::Unspecified | v1::PlanGoal::Version);
+        let version = request.version.parse().ok().filter(|_| is_forward);
         if request.spec.is_empty() {
-            return Ok((None, Vec::new()));
+            // When its spec was applied, an app that is to be adopted was not known to run.
+            let may_differ = version.is_some() || request.goal() == v1::PlanGoal::Adopt;
+            let proposal =
+                if may_differ { self.rederived(state, &request.app, version.as_ref()).await? } else { None };
+            return Ok((proposal, Vec::new()));
         }
         let (spec, warnings) = resolve::spec(state, &request.spec, is_admin)?;
+        let spec = defaults::complete(&self.0, state, &spec, version.as_ref()).await?;
         let spec = risks::to_store(state, spec, caller);
         self.0.check_limits(|key, state| key.may_apply(state, &spec))?;
-        let is_forward = matches!(request.goal(), v1::PlanGoal::Unspecified | v1::PlanGoal::Version);
         if spec.name.as_str() != request.app || !is_forward {
             return Err(invalid("a plan with a spec must deploy a version of the app that the spec names"));
         }
@@ -59,6 +69,44 @@ impl PlanApi {
         };
         let lifts = if request.retry { quarantine_to_lift(state, &spec, &request.version)? } else { None };
         Ok((Some(Arc::new(Proposal { spec, method, lifts })), warnings))
+    }
+
+    /// The applied spec, if it now gets other derived values, such as from the release with this version.
+    async fn rederived(
+        &self,
+        state: &ClusterState,
+        app: &str,
+        version: Option<&ReleaseVersion>,
+    ) -> Result<Option<Arc<Proposal>>, Status> {
+        let applied = resolve::app(state, app).ok().map(|app| &app.spec);
+        let is_derived = |spec: &&AppSpec| spec.derived.as_ref().is_some_and(|derived| !derived.is_partial);
+        let Some(applied) = applied.filter(is_derived) else { return Ok(None) };
+        let spec = defaults::complete(&self.0, state, applied, version).await?;
+        Ok((!applied.derives_like(&spec)).then(|| Arc::new(Proposal { spec, method: None, lifts: None })))
+    }
+
+    /// Whether a plan that moves forward has to run the app's tasks. If they stop the app, they run only if the release
+    /// or the spec changes what they do.
+    async fn needs_tasks(&self, state: &ClusterState, app: &App, to: &ReleaseId) -> Result<bool, Status> {
+        let Some(current) = app.current.as_ref().filter(|_| app.data_policy().tasks.is_offline) else {
+            return Ok(true);
+        };
+        let (from, tasks) = (current.release(), &app.spec.programs.tasks);
+        let is_deployed =
+            |rollout: &&Arc<Rollout>| rollout.plan.app == *app.name() && rollout.plan.to.is_of(&from);
+        let earlier =
+            state.rollouts.values().filter(is_deployed).find(|rollout| rollout.phase == Phase::Completed);
+        let earlier = earlier.map(|rollout| &rollout.spec).or(app.deployed_settings(current.settings));
+        let has_new_host = app
+            .instances
+            .values()
+            .any(|instance| instance.settled.as_ref().is_none_or(|settled| !settled.is_of(&from)));
+        if has_new_host || earlier.is_none_or(|spec| spec.programs.tasks != *tasks) {
+            return Ok(true);
+        }
+        let commands = tasks.iter().map(|task| task.run.clone()).collect();
+        // If the releases cannot be compared, running the tasks is the safe choice.
+        Ok(self.0.member()?.releases.changes_tasks(&from, to, commands).await.unwrap_or(true))
     }
 
     fn supposing(
@@ -114,8 +162,10 @@ impl PlanApi {
         }
         let target = state.apps.get(&plan.app).filter(|_| shown.goal() != v1::PlanGoal::Restart);
         let target = target.map(|app| app.spec_with(plan.to.settings));
+        let mut found = risks::of_plan(real, plan, &shown, caller);
+        found.extend(risks::of_kept_state(state, plan, answers));
         v1::Plan {
-            risks: shown_risks(&risks::of_plan(real, plan, &shown, caller)),
+            risks: shown_risks(&found),
             dropped_domains: target.map(|spec| risks::dropped_domains(real, &spec)).unwrap_or_default(),
             ..shown
         }
@@ -145,6 +195,8 @@ impl PlanApi {
                 found.incomplete || !(if is_rollback { found.kept } else { found.added }).is_empty()
             });
         }
+        // The peers of an instance that is stopped for a task notice that.
+        migrates |= draft.runs_tasks && app.data_policy().tasks.is_offline;
         Ok(Exemptions { migrates, allows_downtime: allow_downtime })
     }
 
@@ -176,19 +228,28 @@ impl v1::plan_service_server::PlanService for PlanApi {
             return Err(key.refusal("adopt instances").into());
         }
         queries::await_variables(&self.0, &app).await;
-        let state = self.0.fresh_state().await?;
-        let (proposal, unheeded) = self.proposal(&state, &request, &actor, is_admin)?;
+        let mut state = self.0.fresh_state().await?;
+        let (proposal, unheeded) = Box::pin(self.proposal(&state, &request, &actor, is_admin)).await?;
+        if let Some(Proposal { spec, .. }) = proposal.as_deref()
+            && Box::pin(defaults::generate_signing_key(&self.0, &state, spec, &actor)).await?
+        {
+            state = self.0.fresh_state().await?;
+        }
         let mut response = v1::CreatePlanResponse { unheeded, ..Default::default() };
         let usage = Box::pin(super::usage::of_app(&self.0, &state, &app)).await;
         if let Some(Proposal { spec, .. }) = proposal.as_deref() {
             super::usage::refuse_low_limit(&self.0, &state, spec, &usage)?;
-            let applied = state.apps.get(&app).map(|app| view::settings::changed_keys(&app.spec, spec));
-            response.changed_keys = applied.unwrap_or_default();
             response.risks = shown_risks(&risk::of_spec(&state, spec, &actor));
             response.dropped_domains = risks::dropped_domains(&state, spec);
             response.lost_entries = risks::lost_entries(&state, spec, &actor);
         }
-        let state = self.supposing(state, proposal.as_deref())?;
+        let (before, state) = (Arc::clone(&state), self.supposing(state, proposal.as_deref())?);
+        if let Some(planned) = state.apps.get(&app).filter(|_| proposal.is_some()) {
+            let applied =
+                before.apps.get(&app).map(|app| view::settings::changed_keys(&app.spec, &planned.spec));
+            response.changed_keys = applied.unwrap_or_default();
+            response.derived = view::data::derived(defaults::changes(&before, &state, planned));
+        }
         if proposal.as_ref().is_some_and(|proposal| proposal.spec.memory_max.is_some()) {
             response
                 .unheeded
@@ -199,7 +260,7 @@ impl v1::plan_service_server::PlanService for PlanApi {
         }
         let requests =
             usage.iter().filter_map(|(node, usage)| Some((*node, usage.traffic?.requests))).collect();
-        let (skips, brings_spec) = (self.skips(&state, &request)?, proposal.is_some());
+        let (skips, brings_spec) = (self.skips(&state, &request)?, !request.spec.is_empty());
         let (mut goal, mut proposal) = (goal(&state, &request)?, proposal);
         if let Some(app) = state.apps.get(&app).filter(|app| goal == Goal::RestartWithSecrets && app.running)
         {
@@ -209,8 +270,7 @@ impl v1::plan_service_server::PlanService for PlanApi {
             }
         }
         let draft = plan::draft(&state, &app, &goal).and_then(|draft| {
-            let runs_tasks = draft.runs_tasks || request.run_tasks;
-            Draft { runs_tasks, proposal, ..draft }.with_idle_nodes_last(&requests).arranged(&state, &skips)
+            Draft { proposal, ..draft }.with_idle_nodes_last(&requests).arranged(&state, &skips)
         });
         let draft = match draft {
             Err(Rejection::NothingToDo { .. }) if brings_spec => return Ok(Response::new(response)),
@@ -228,9 +288,12 @@ impl v1::plan_service_server::PlanService for PlanApi {
         }
         response.unconfirmed_skips = view::node_names(&state, &draft.unconfirmed_skips(&state, &skips));
         Box::pin(super::lost::refuse_lost(&self.0, &state, &draft)).await?;
-        if draft.runs_tasks {
-            let app = state.app(&app).map_err(|rejection| self.0.status(rejection))?;
-            self.refuse_missing_programs(&app.spec, &draft.to).await?;
+        let planned = state.app(&app).map_err(|rejection| self.0.status(rejection))?;
+        let runs_tasks = request.run_tasks
+            || (draft.runs_tasks && Box::pin(self.needs_tasks(&state, planned, &draft.to.release())).await?);
+        let draft = draft.with_tasks(planned, runs_tasks);
+        if runs_tasks {
+            self.refuse_missing_programs(&planned.spec, &draft.to).await?;
         }
         let exemptions = Box::pin(self.exemptions(&state, &draft, request.allow_downtime)).await?;
         let command = Draft { exemptions, ..draft }.into_command();

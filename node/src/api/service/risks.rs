@@ -4,12 +4,15 @@ use super::migrations;
 use crate::api::context::ApiContext;
 use crate::api::error::risky;
 use crate::api::view;
+use crate::preflight::ask::PreflightAnswer;
 use relupd_core::Message;
 use relupd_core::format::Format;
+use relupd_core::ids::NodeId;
 use relupd_core::ids::PlanId;
 use relupd_core::risk::{self, LostEntry, PlanFacts, Risk, RiskKind};
 use relupd_core::rollout::arrange::last_healthy;
 use relupd_core::spec::AppSpec;
+use relupd_core::spec::{DerivedKey, MethodPolicy};
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_core::state::app::App;
@@ -65,6 +68,21 @@ pub(super) fn of_plan(state: &ClusterState, plan: &Plan, shown: &v1::Plan, calle
         stopped_last_healthy: shown.stopped_last_healthy(),
     };
     risk::of_plan(state, plan, caller, facts)
+}
+
+/// The risk of a hot upgrade that keeps state, if nothing has decided for it. Only the nodes' checks show it, so it is
+/// accepted with the plan. `state` has the spec that the plan brings.
+pub(super) fn of_kept_state(
+    state: &ClusterState,
+    plan: &Plan,
+    answers: &BTreeMap<NodeId, PreflightAnswer>,
+) -> Option<Risk> {
+    let spec = &state.apps.get(&plan.app)?.spec;
+    let is_undecided = spec.derives(DerivedKey::Stateful) && spec.upgrade.hot.stateful.is_none();
+    let checks = answers.values().flatten().flatten();
+    let holders = checks.map(|check| &check.kept_state).find(|holders| !holders.is_empty())?;
+    (is_undecided && plan.purpose == Purpose::Roll && spec.upgrade.method == MethodPolicy::Auto)
+        .then(|| Risk::keeps_state(holders))
 }
 
 /// Fails unless the caller accepts the risks of a plan. A plan that is unknown or stale passes, because the cluster

@@ -183,6 +183,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState, tolerance: Message) -> V
     notes.extend(state.apps.values().flat_map(|app| super::certificates::notes(app, input.observed.wall)));
     notes.extend(state.apps.values().flat_map(|app| super::domains::notes(state, app, input.observed.wall)));
     notes.extend(app_notes(state));
+    notes.extend(super::data::notes(state, input.observed));
     notes.extend(super::libraries::notes(state, input.observed));
     notes.extend(versions(input, state));
     notes.extend(super::format::note(state, input.observed, input.unconfirmed.is_none()));

@@ -28,7 +28,7 @@ pub(super) fn notes(state: &ClusterState, observed: &Observed) -> Vec<Message> {
                     && !matches!(proxy, Some(ProxyState::Down(_)))
                     && app.instances.get(peer).is_some_and(|instance| instance.settled.is_some())
             };
-            let unreachable = reported.forwarding.unreachable.iter().filter(|_| app.spec.has_failover());
+            let unreachable = reported.forwarding.unreachable.iter().filter(|_| app.has_failover());
             for peer in unreachable.filter(is_expected) {
                 missed_by.entry(*peer).or_default().insert(*node);
             }

@@ -120,6 +120,8 @@ pub(crate) fn app(state: &ClusterState, observed: &Observed, app: &App) -> v1::A
         basis: app.basis,
         instances,
         editable_spec: spec.clone(),
+        derived: super::data::derived(relupd_core::words::derived_values(app)),
+        failover: app.has_failover(),
         spec,
         distribution_port: app.cluster.as_ref().map_or(0, |cluster| cluster.port.into()),
         min_healthy: u32::try_from(app.required_healthy()).unwrap_or(u32::MAX),

@@ -102,6 +102,12 @@ pub(crate) fn plan(
             .iter()
             .all(|node| state.present(*node).is_ok_and(|node| node.runs_proxy)),
         passed_over: passed_over.unwrap_or_default(),
+        task_mode: app
+            .filter(|_| plan.runs_tasks)
+            .map(|app| words::task_mode(app.data_policy().tasks))
+            .unwrap_or_default()
+            .to_owned(),
+        against_overlap: app.and_then(App::against_any_overlap).unwrap_or_default(),
         tasks: if plan.runs_tasks { app.map(task_names).unwrap_or_default() } else { Vec::new() },
         restriction: state
             .restricting_app(plan.id)
@@ -189,7 +195,7 @@ fn plan_step(state: &ClusterState, plan: &Plan, order: u32, step: &PlanStep) -> 
         fails_over: state
             .apps
             .get(&plan.app)
-            .is_some_and(|app| app.spec.has_failover() && app.instances.len() > 1),
+            .is_some_and(|app| app.has_failover() && app.instances.len() > 1),
         ..Default::default()
     }
 }

@@ -1,9 +1,11 @@
 //! An app's secrets, without their values.
 
 use super::time;
+use relupd_core::format::Format;
 use relupd_core::ids::AppName;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
+use relupd_core::state::secret::SecretOrigin;
 use relupd_core::state::secret::SecretVersion;
 use relupd_proto::api::v1;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +19,7 @@ pub(crate) fn secrets(state: &ClusterState, app: &AppName) -> Option<Vec<v1::Sec
             name: name.clone(),
             version: *version,
             set_at: Some(time(secret.set_at)),
+            passed: state.format >= Format::OF_0_7 && secret.origin != SecretOrigin::UnusedBeforeRaise,
             ..Default::default()
         })
     };
@@ -41,6 +44,7 @@ fn of_app(app: &App) -> Vec<v1::Secret> {
             version: version.unwrap_or_default(),
             set_at: set.map(|set| time(set.set_at)),
             variables: spec.users_of_secret(name),
+            passed: spec.passes_secret(name),
             runs: in_environment.or(in_proxy).unwrap_or_default(),
         }
     };

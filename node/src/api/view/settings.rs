@@ -65,8 +65,26 @@ pub(crate) fn diff(state: &ClusterState, app: &App, current: &RevisionId) -> v1:
     }
 }
 
+/// The keys that get another value, and those that only one of the specs leaves to relupd.
 pub(crate) fn changed_keys(applied: &AppSpec, proposed: &AppSpec) -> Vec<String> {
-    keys(differences(applied, &AppSpec { secrets: applied.secrets.clone(), ..proposed.clone() }))
+    let mut changed = BTreeSet::from_iter(keys(differences(
+        applied,
+        &AppSpec { secrets: applied.secrets.clone(), ..proposed.clone() },
+    )));
+    changed.extend(changed_origins(applied, proposed));
+    changed.into_iter().collect()
+}
+
+/// The keys that a spec's author changes, apart from whatever relupd derives from them.
+pub(crate) fn changed_by_author(applied: &AppSpec, proposed: &AppSpec) -> Vec<String> {
+    changed_keys(&applied.as_written(), &proposed.as_written())
+}
+
+fn changed_origins<'s>(one: &'s AppSpec, other: &'s AppSpec) -> impl Iterator<Item = String> + 's {
+    let only_derived_by = |one: &'s AppSpec, other: &'s AppSpec| {
+        one.derived.iter().flat_map(|derived| &derived.keys).filter(move |key| other.sets(**key))
+    };
+    only_derived_by(one, other).chain(only_derived_by(other, one)).map(|key| key.name().to_owned())
 }
 
 fn keys(differences: Vec<v1::SettingDiff>) -> Vec<String> {
@@ -91,7 +109,7 @@ pub(super) fn differences(runs: &AppSpec, spec: &AppSpec) -> Vec<v1::SettingDiff
 fn values(spec: &AppSpec) -> BTreeMap<String, String> {
     let mut values = BTreeMap::new();
     // A missing section means its defaults, so adding or removing it changes only the keys that it sets.
-    let mut spec = spec.clone();
+    let mut spec = spec.as_explicit();
     spec.upgrade.gates.get_or_insert_default();
     let written: Table = to_toml(&spec).parse().unwrap_or_default();
     add_values("", &written, &mut values);

@@ -98,6 +98,7 @@ impl FailedCheck {
             Mismatch::Request(error) => lacks_resources(error),
             Mismatch::Status { .. }
             | Mismatch::ToHttps { .. }
+            | Mismatch::ServerError(_)
             | Mismatch::Body { .. }
             | Mismatch::Silent(_)
             | Mismatch::Ended { .. }
@@ -141,6 +142,9 @@ enum Mismatch {
         describe(*.actual)
     )]
     ToHttps { actual: StatusCode, expected: u16 },
+    #[error("{}", describe(*.0))]
+    #[diagnostic(help("to check another path, add a [[health.check]] to the spec"))]
+    ServerError(StatusCode),
     #[error("body {shown:?} does not match {pattern:?}{unseen}")]
     Body { shown: String, pattern: String, unseen: String },
     #[error("{0}, expected exit 0")]
@@ -269,6 +273,13 @@ fn http_client(headers: &BTreeMap<String, String>) -> Result<Client, Box<dyn Err
 
 async fn get(client: &Client, url: &str, status: u16, pattern: Option<&Regex>) -> Result<(), Mismatch> {
     let mut response = client.get(url).send().await?;
+    if status == Probe::BELOW_500 {
+        return if response.status().is_server_error() {
+            Err(Mismatch::ServerError(response.status()))
+        } else {
+            Ok(())
+        };
+    }
     if response.status() != status {
         let (actual, expected) = (response.status(), status);
         let location = response.headers().get(LOCATION).and_then(|to| to.to_str().ok());

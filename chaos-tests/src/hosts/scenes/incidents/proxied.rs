@@ -11,12 +11,9 @@ pub(super) const UNITS: [&str; 2] = ["relupd-app@hello.service", "relupd-app-b@h
 
 /// What `relupctl init` writes for a web app, with a shorter bake.
 const BEHIND_PROXY: &str = r#"name = "hello"
-distribution.mode = "off"
-environment = { PORT = "{{app.port}}", PASSWORD = "{{secret.PASSWORD}}" }
+environment = { PASSWORD = "{{secret.PASSWORD}}" }
 
 [health]
-interval = "2s"
-unhealthy_after = 2
 check = [{ http = "http://127.0.0.1:{{app.port}}/health" }]
 
 [proxy]

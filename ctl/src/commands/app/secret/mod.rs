@@ -242,6 +242,9 @@ fn with_variables(mut secret: v1::Secret, spec: Option<&AppSpec>) -> v1::Secret 
     if let Some(spec) = spec.filter(|_| secret.variables.is_empty()) {
         secret.variables = spec.users_of_secret(&secret.name);
     }
+    if secret.passed && secret.variables.is_empty() {
+        secret.variables.push(secret.name.clone());
+    }
     secret
 }
 

@@ -35,9 +35,10 @@ pub(super) fn decide(input: &Input<'_>, order: &Ordered<'_>) -> Action {
                     Cause::Quoted { words: reason.clone(), accident: accident.or(rebooted) },
                 )
             }
-            // The cluster has accepted that the hot upgrade has to be followed by a restart.
+            // The cluster has accepted that the hot upgrade or the overlap has to be followed by a restart.
             TrialProgress::Verified { boot_nonce }
-                if trial.method == Method::Hot && order.assignment.method != Method::Hot =>
+                if matches!(trial.method, Method::Hot | Method::Overlap)
+                    && order.assignment.method != trial.method =>
             {
                 let trial = Trial { was_healthy: trial.was_healthy, ..order.trial(input, Some(boot_nonce)) };
                 Effect::Install { transition: order.transition(trial.method, "install"), trial }.into()
@@ -233,6 +234,10 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
         Vital::Unsure => return Attempt::Observe.into(),
         Vital::Gone(cause) => return vm_died(order, cause),
     }
+    // This comes first, because the lost process may be why the checks fail.
+    if let Some(action) = restart_for_lost_name(input, order, trial) {
+        return action;
+    }
     let health_from = input.memory.health_from;
     if let Verdict::Unhealthy { check, reason } = input.health.of(boot, health_from)
         && !order.accepts_unhealthy()
@@ -325,6 +330,16 @@ fn restart_if_stuck(
     // An overlap would keep this VM to roll back to, although it no longer runs the old release.
     let situation = Situation { second_instance: SecondInstance::NotAllowed, ..situation(input, order) };
     Some(switch_to(situation, input, order, &reason))
+}
+
+/// Restarts the new instance of an overlap, which then registers the global name that it found taken at its first boot.
+fn restart_for_lost_name(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial) -> Option<Action> {
+    let lost = input.app.learned.lost_names.get(&input.node)?;
+    let is_of_trial = trial.method == Method::Overlap && lost.rollout == Some(order.assignment.rollout);
+    (is_of_trial && order.assignment.order == Order::Upgrade).then(|| {
+        let situation = Situation { second_instance: SecondInstance::NotAllowed, ..situation(input, order) };
+        switch_to(situation, input, order, &format!("no process took over the global name {}", lost.name))
+    })
 }
 
 /// When to stop waiting for processes in old code. Without the proxy, a restart drops other requests too, so the node

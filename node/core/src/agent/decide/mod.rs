@@ -60,6 +60,9 @@ fn decide_without_order(input: &Input<'_>, order: Option<&Ordered<'_>>) -> Actio
     if input.app.ends_on(input.node) {
         return retire(input);
     }
+    if input.app.is_stopped_for_task(input.rollout, input.node) {
+        return wait(WaitingFor::Order);
+    }
     if input.shares_root {
         // The other app starts from this root when the host boots, and nothing may prevent that.
         return match known(input).map(|seen| &seen.running) {

@@ -13,7 +13,9 @@ use crate::words;
 
 /// Places and checks the release. Loads no code and does not affect the running app.
 pub(super) fn prepare(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
-    if order.reported_prepared() || overlap::old_instance(input).is_some() {
+    // A task of an earlier rollout may still have the app's data.
+    let is_stopped = input.app.is_stopped_for_task(input.rollout, input.node);
+    if order.reported_prepared() || is_stopped || overlap::old_instance(input).is_some() {
         return None;
     }
     // Nothing is repaired during a rollout, so waiting would not make damage go away.

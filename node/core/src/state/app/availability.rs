@@ -23,7 +23,7 @@ impl App {
     /// they are still members of the app's cluster. Nodes that are only about to get the app are not.
     #[must_use]
     pub fn required_healthy(&self) -> usize {
-        let Some(min_healthy) = self.spec.min_healthy else { return 0 };
+        let Some(min_healthy) = self.min_healthy() else { return 0 };
         let installed = self.instances.values().filter(|instance| instance.settled.is_some()).count();
         if installed == 0 {
             return min_healthy.of(self.instances.len());

@@ -2,6 +2,7 @@
 
 pub mod availability;
 pub mod cluster;
+pub mod data;
 pub mod failing;
 pub mod https;
 pub mod incident;
@@ -20,6 +21,7 @@ use crate::format::FactOrText;
 use crate::ids::{AppName, Generation, NodeId, ReleaseVersion, RolloutId, SettingsId};
 use crate::spec::{AppSpec, Proxy};
 use crate::state::app::cluster::AppCluster;
+use crate::state::app::data::Learned;
 use crate::state::app::failing::Failing;
 use crate::state::app::https::Https;
 use crate::state::app::late_crash::CrashReport;
@@ -27,6 +29,7 @@ use crate::state::app::listed::ListedDomains;
 use crate::state::app::site::SiteFailure;
 use crate::state::app::spec_trial::SpecTrial;
 use crate::state::rollout::task::TaskOrder;
+use crate::storage::HostData;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -88,6 +91,8 @@ pub struct App {
     /// Set while `spec` belongs to a deploy that is still running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spec_trial: Option<Arc<SpecTrial>>,
+    #[serde(default, skip_serializing_if = "Learned::is_empty")]
+    pub learned: Arc<Learned>,
 }
 
 /// The instance that is replaced because all are stuck.
@@ -353,6 +358,9 @@ pub struct Instance {
     /// When the node last got the turn to replace it for being unhealthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_at: Option<Timestamp>,
+    /// Reported by the host, from format 16 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data: Option<Arc<HostData>>,
 }
 
 /// An order to one node.

@@ -13,6 +13,7 @@ use super::command::{Applied, Command, Entry};
 use super::event::{Event, EventDetail};
 use super::rejection::Rejection;
 use super::rollout::Plan;
+use super::secret::SecretOrigin;
 use super::{ClusterState, Outcome};
 use crate::format::FactOrText;
 use crate::ids::{CommandId, PlanId};
@@ -183,7 +184,14 @@ impl ClusterState {
                 self.observe(*node, app, observation, *healthy, noted.as_deref(), differs)
             }
             Command::RemoveApp { app, removal } => self.remove_app(context, app, *removal),
-            Command::SetSecret { app, name, value, keys } => self.set_secret(context, app, name, value, keys),
+            Command::SetSecret { app, name, value, keys } => {
+                self.set_secret(context, app, name, value, keys, SecretOrigin::Operator)
+            }
+            Command::SetGeneratedSecret { app, name, value, keys } => {
+                self.set_secret(context, app, name, value, keys, SecretOrigin::Generated)
+            }
+            Command::ReportData { node, app, data } => self.report_data(*node, app, data),
+            Command::ReportLostName { node, app, name } => self.report_lost_name(*node, app, name),
             Command::RemoveSecret { app, name } => self.remove_secret(context, app, name),
             Command::SealSecrets { app, sealed } => self.seal_secrets(app, sealed),
             Command::ReportTask(report) => self.report_task(context, report),

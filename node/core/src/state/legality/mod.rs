@@ -55,9 +55,13 @@ impl Rollout {
                 };
                 self.failing_first && self.nodes.get(node).is_some_and(may_mark)
             }
-            Decision::RunTask { task, .. } => {
+            Decision::RunTask { task, node } => {
                 let is_prepared = self.all(|step| matches!(step, Step::Prepared { .. }));
-                preparing && is_prepared && self.next_task().is_some_and(|next| next.name == *task)
+                preparing
+                    && is_prepared
+                    && self.next_task().is_some_and(|next| {
+                        next.task.name == *task && next.node.is_none_or(|own| own == *node)
+                    })
             }
             Decision::BeginRolling => {
                 preparing

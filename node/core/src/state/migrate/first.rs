@@ -201,7 +201,7 @@ pub(in crate::state) fn left_out(reason: &LeftOut) -> String {
     match reason {
         LeftOut::Removed => "removed from the cluster".to_owned(),
         // This never occurs in format 1.
-        LeftOut::Requested | LeftOut::NotPrepared => String::new(),
+        LeftOut::Requested | LeftOut::NotPrepared | LeftOut::WithoutData => String::new(),
         // The leader proposes these as text.
         LeftOut::OutOfReach { .. } | LeftOut::Unhealthy | LeftOut::HealthUnknown => String::new(),
     }

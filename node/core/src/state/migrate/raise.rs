@@ -5,10 +5,12 @@ use super::rules::Change;
 use crate::format::Format;
 use crate::ids::{ReleaseVersion, SettingsId};
 use crate::spec::{
-    AlreadyUnhealthy, ExplicitRefusals, GateAction, OldCode, Signal, Unreachable, UpgradePolicy,
+    AlreadyUnhealthy, ExplicitRefusals, GateAction, OldCode, ReleaseTraits, Signal, Unreachable,
+    UpgradePolicy,
 };
 use crate::state::ClusterState;
 use crate::state::app::{HistoryEntry, HostVariables};
+use crate::state::secret::SecretOrigin;
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,6 +41,40 @@ impl ClusterState {
         }
         if to.has(Change::KeptDefaults) && from < Format::OF_0_4 {
             self.keep_defaults_of_format_12();
+        }
+        if from < Format::OF_0_7 && to >= Format::OF_0_7 {
+            self.withhold_unused_secrets();
+            self.begin_deriving();
+        }
+    }
+
+    fn withhold_unused_secrets(&mut self) {
+        let mut unused = Vec::from_iter(self.early_secrets.values_mut().flat_map(BTreeMap::values_mut));
+        for app in self.apps.values_mut() {
+            let running = app.current.as_ref().and_then(|current| app.settings.get(&current.settings));
+            let specs = Vec::from_iter(running.map(Arc::as_ref).into_iter().chain([&app.spec]));
+            let is_unused = |name: &str| {
+                app.spec.secrets.contains_key(name)
+                    && specs.iter().all(|spec| !spec.used_secrets().contains_key(name))
+            };
+            unused.extend(
+                app.secrets.iter_mut().filter(|(name, _)| is_unused(name)).map(|(_, versions)| versions),
+            );
+        }
+        for secret in unused.into_iter().flat_map(BTreeMap::values_mut) {
+            Arc::make_mut(secret).origin = SecretOrigin::UnusedBeforeRaise;
+        }
+    }
+
+    /// A running rollout keeps its copy of the spec. A saved plan may bring a spec without defaults, so it becomes stale.
+    fn begin_deriving(&mut self) {
+        for app in self.apps.values_mut() {
+            let current = app.current.as_ref();
+            let release = current.and_then(|current| self.releases.get(&current.name)?.get(&current.version));
+            let has_library = |name: &str| release.is_some_and(|release| release.library(name).is_some());
+            app.spec.begin_deriving(ReleaseTraits::new(has_library, &[]).libraries);
+            app.learn_from_spec();
+            app.basis += 1;
         }
     }
 

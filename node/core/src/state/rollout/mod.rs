@@ -19,6 +19,7 @@ use crate::driver::{Check, Measured, Method, RollbackStrategy};
 use crate::format::FactOrText;
 use crate::ids::{AppName, BootNonce, Generation, NodeId, RolloutId};
 use crate::spec::AppSpec;
+use crate::state::app::data::TaskMode;
 use crate::state::app::failing::Failing;
 use crate::state::app::shortfall::Shortfall;
 use crate::state::app::spec_trial::SpecRestored;
@@ -65,6 +66,8 @@ pub struct Rollout {
     /// Set if it brought a spec, and has ended without committing it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub spec_restored: Option<SpecRestored>,
+    #[serde(default, skip_serializing_if = "TaskMode::is_default")]
+    pub task_mode: TaskMode,
 }
 
 /// The time elapsed towards each deadline as last saved, excluding pauses.

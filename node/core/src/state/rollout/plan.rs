@@ -136,6 +136,8 @@ pub enum Because {
     Settings {
         names: Vec<String>,
     },
+    /// The app is stopped for its tasks, because they may open its data files.
+    Tasks,
     /// An operator requested a restart.
     Ordered,
     /// The app was started on this node outside relupd.
@@ -175,4 +177,6 @@ pub enum LeftOut {
     Requested,
     /// It failed the checks of a rollback, or did not finish them in time.
     NotPrepared,
+    /// The app has turned out to have local data, which this node lacks.
+    WithoutData,
 }

@@ -51,6 +51,9 @@ pub struct TaskOrder {
     pub id: CommandId,
     pub rollout: RolloutId,
     pub node: NodeId,
+    /// The node's instance must not run until the task has ended, even if the rollout has.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_offline: bool,
 }
 
 /// Sent by the node that runs the task.

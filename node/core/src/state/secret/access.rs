@@ -1,6 +1,6 @@
 //! Which secrets an app uses, and which nodes may read them.
 
-use super::{SecretVersion, Secrets};
+use super::{SecretOrigin, SecretVersion, Secrets};
 use crate::ids::{AppName, NodeId, RaftId, SettingsId};
 use crate::spec::AppSpec;
 use crate::state::ClusterState;
@@ -62,6 +62,16 @@ impl App {
             && self.is_certified_on(node, settings)
     }
 
+    /// The spec without the secrets that it passed to the app before the proxy came to use them. A rollback would
+    /// otherwise give the app their current values.
+    #[must_use]
+    pub fn without_site_secrets(&self, spec: &AppSpec) -> AppSpec {
+        let mut kept = spec.clone();
+        kept.environment
+            .retain(|name, _| !(self.learned.site_secrets.contains(name) && spec.passes_secret(name)));
+        kept
+    }
+
     /// The names of the secrets that the spec uses but that are not set.
     #[must_use]
     pub fn unset_secrets(&self) -> Vec<String> {
@@ -116,6 +126,25 @@ impl ClusterState {
         let early = self.early_secrets.get(app).into_iter().flatten();
         let early = early.filter_map(|(name, versions)| Some((name.clone(), *versions.keys().next()?)));
         self.apps.get(app).map_or_else(|| early.collect(), |app| app.spec.secrets.clone())
+    }
+
+    /// The newest version of a secret, whether or not its app has a spec yet.
+    #[must_use]
+    pub fn newest_secret(&self, app: &AppName, name: &str) -> Option<&Arc<SecretVersion>> {
+        self.secrets(app)?.get(name)?.get(self.secret_versions(app).get(name)?)
+    }
+
+    /// The secrets that may reach the app although its spec does not mention them.
+    #[must_use]
+    pub fn secrets_to_pass(&self, app: &AppName) -> Vec<String> {
+        let is_for_site =
+            |name: &String| self.apps.get(app).is_some_and(|app| app.learned.site_secrets.contains(name));
+        let may_pass = |(name, version): &(String, u64)| {
+            let secret = self.secrets(app).and_then(|secrets| secrets.get(name)?.get(version));
+            !is_for_site(name)
+                && secret.is_some_and(|secret| secret.origin != SecretOrigin::UnusedBeforeRaise)
+        };
+        self.secret_versions(app).into_iter().filter(may_pass).map(|(name, _)| name).collect()
     }
 
     /// The version keys that `holder` must seal for keepers that lack them. The leader does this; if the leader lacks a

@@ -22,6 +22,26 @@ pub struct SecretVersion {
     /// Nodes that once had a key.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub former_readers: BTreeSet<NodeId>,
+    #[serde(default, skip_serializing_if = "SecretOrigin::is_operator")]
+    pub origin: SecretOrigin,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SecretOrigin {
+    #[default]
+    Operator,
+    /// relupd made it for a first deploy.
+    Generated,
+    /// It was unused when the cluster was raised to format 16. Whoever set it did not expect it to reach the app.
+    UnusedBeforeRaise,
+}
+
+impl SecretOrigin {
+    #[must_use]
+    pub const fn is_operator(&self) -> bool {
+        matches!(self, Self::Operator)
+    }
 }
 
 /// The key of a version, sealed for one more node.

@@ -6,7 +6,7 @@ mod route;
 mod running;
 mod tasks;
 
-use super::calls::CallResult;
+use super::calls::{CallResult, Caller};
 use super::context::Context;
 use super::output::{CallId, DaemonOutput};
 use crate::clock::earliest;
@@ -26,12 +26,15 @@ use relupd_core::agent::ledger::LedgerEntry;
 use relupd_core::agent::outcome::Ended;
 use relupd_core::agent::work::{NextTask, TaskResult, Work};
 use relupd_core::driver::{DriverError, Liveness, Revision};
+use relupd_core::format::Format;
 use relupd_core::gates::PeerBaseline;
 use relupd_core::ids::{AppName, Generation, NodeId};
 use relupd_core::instance::{Contact, InstanceState};
 use relupd_core::spec::{AppSpec, HealthPolicy};
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{App, Instance, Order};
+use relupd_core::state::command::Command;
+use relupd_core::storage::HostData;
 use relupd_sys::clock::Monotonic;
 use route::RouteKeeper;
 use running::{EffectEvidence, RunningTask};
@@ -54,6 +57,7 @@ pub struct Agent {
     route: Option<RouteKeeper>,
     /// When the current round of health checks completes.
     probe_ends: Option<Monotonic>,
+    reports_data_at: Monotonic,
     seen: Option<(Arc<ClusterState>, Health)>,
     evidence: EffectEvidence,
     /// The newest order, and when it arrived.
@@ -94,6 +98,7 @@ impl Agent {
             healing: is_clustered(spec).then(Healing::default),
             route: spec.is_behind_proxy().then(RouteKeeper::default),
             probe_ends: None,
+            reports_data_at: now,
             seen: None,
             evidence: EffectEvidence::default(),
             ordered: (newest, now),
@@ -142,6 +147,19 @@ impl Agent {
         healing.step(&vitals, state, context);
     }
 
+    /// Simulated apps keep no data, but a new host waits until the cluster knows that.
+    fn report_data(&mut self, state: &ClusterState, context: &mut Context<'_>) {
+        let own = state.apps.get(&self.app).and_then(|app| app.instances.get(&context.me));
+        let is_wanted =
+            own.is_some_and(|own| own.data.as_ref().map_or(own.settled.is_some(), |data| data.is_outdated));
+        if is_wanted && state.format >= Format::OF_0_7 && context.now >= self.reports_data_at {
+            self.reports_data_at = context.now + Duration::from_secs(2);
+            let report =
+                Command::ReportData { node: context.me, app: self.app.clone(), data: HostData::default() };
+            context.propose(Caller::StageReport, report);
+        }
+    }
+
     fn follow_activity(&mut self, snapshot: &Snapshot, context: &mut Context<'_>) {
         let activity = self.work.core().activity(snapshot);
         if let Some(healing) = &mut self.healing {
@@ -153,6 +171,7 @@ impl Agent {
     /// Runs until the agent has to wait.
     pub fn step(&mut self, state: &Arc<ClusterState>, context: &mut Context<'_>) {
         self.run_health_checks(context);
+        self.report_data(state, context);
         if let Some(route) = &mut self.route {
             route.step(&self.app, state, self.monitor.health(), context);
         }

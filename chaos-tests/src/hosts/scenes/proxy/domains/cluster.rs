@@ -121,7 +121,7 @@ nodes.labels.{label} = "yes"
 service = {{ kind = "systemd", stop_grace = "5s" }}
 environment = {{ PORT = "{{{{app.port}}}}", DATA = "/var/lib/relupd-app/{app}", SITE_NAME = "{app}" }}
 health.check = [{{ name = "ready", http = "http://127.0.0.1:{{{{app.port}}}}/health", timeout = "10s" }}]
-upgrade = {{ bake = "500ms", canary_bake = "500ms" }}
+upgrade = {{ bake = "500ms" }}
 
 [proxy]
 ports = [{ports}]

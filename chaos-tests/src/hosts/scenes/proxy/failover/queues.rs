@@ -35,7 +35,7 @@ fn set_queue(site: &DeployedSite<'_>, job: Option<&str>) -> anyhow::Result<()> {
 
 /// Failover is off, because it would relieve the instance.
 pub(super) async fn busy(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
-    site.checkout.edit(SPEC, "failover = true", "failover = false")?;
+    site.checkout.set_keys("proxy.failover = false")?;
     site.deploy_version(0, BASE).await?;
     set_queue(site, Some("pages"))?;
     let before = site.starts()?;
@@ -48,7 +48,7 @@ pub(super) async fn busy(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>>
     let overloaded = overloaded.await;
     let replaced = site.starts()? - before;
     set_queue(site, None)?;
-    site.checkout.edit(SPEC, "failover = false", "failover = true")?;
+    site.checkout.edit(SPEC, "failover = false\n", "")?;
     site.deploy_version(0, BASE).await?;
     overloaded?;
     Ok(vec![Figure::exactly("busy_instances_replaced", replaced, 0)])

@@ -1,7 +1,7 @@
 //! The sample app, deployed with `init`, `setup` and `deploy`.
 
 use crate::artifacts::Samples;
-use crate::checkout::{Checkout, SPEC};
+use crate::checkout::Checkout;
 use crate::cluster::APP;
 use crate::hosts::rig::host::ContainerHost;
 use crate::hosts::rig::{ContainerHosts, ssh_access};
@@ -39,16 +39,10 @@ impl<'h> DeployedSite<'h> {
         let site = Self { hosts, checkout, samples, show };
         site.run(0, "init").await?;
         // init cannot know the sample's data directory and health path.
-        site.checkout.edit(
-            SPEC,
-            "[environment]",
-            &format!("[environment]\nDATA = \"/var/lib/relupd-app/{APP}\""),
-        )?;
-        site.checkout.edit(
-            SPEC,
-            r#"tcp = "127.0.0.1:{{app.port}}""#,
-            r#"http = "http://127.0.0.1:{{app.port}}/health""#,
-        )?;
+        site.checkout.set_keys(&format!(
+            "environment.DATA = '/var/lib/relupd-app/{APP}'\n\
+             health.check = [{{ http = 'http://127.0.0.1:{{{{app.port}}}}/health' }}]"
+        ))?;
         site.run(0, &setup).await?;
         site.deploy_version(0, BASE).await?;
         Ok(site)

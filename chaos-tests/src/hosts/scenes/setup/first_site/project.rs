@@ -6,18 +6,13 @@ use crate::checkout::{GREETING, SPEC};
 use crate::hosts::rig::image::Suite;
 use crate::hosts::scenes::proxy::https::ca::TestCa;
 use crate::hosts::scenes::setup::server::Downloads;
-use anyhow::Context as _;
 use serde_json::json;
 use std::fs;
 use std::path::PathBuf;
-use toml::{Table, Value};
+use toml::Table;
 
 /// What `init` writes for Phoenix, but cannot know about the sample.
-const SAMPLE_KEYS: &str = r#"environment.PORT = "{{app.port}}"
-distribution.mode = "tls"
-proxy.failover = true
-health.check = [{ http = "http://127.0.0.1:{{app.port}}/" }]
-upgrade = { restart = "overlap", bake = "0s", canary_bake = "0s" }"#;
+const SAMPLE_KEYS: &str = r#"upgrade = { restart = "overlap", bake = "0s" }"#;
 
 /// Erlang's scripts contain the directory that it was installed in.
 const RELOCATE: &str = "[ ! -d usr/local/lib/erlang ] || (cd usr/local/lib/erlang && ./Install -cross -minimal /usr/local/lib/erlang)";
@@ -72,12 +67,7 @@ impl OwnProject {
         user.run(0, "init", &["relupctl setup"]).await?;
         let mut spec: Table = fs::read_to_string(checkout.directory.join(SPEC))?.parse()?;
         let https = format!("{{ accept_terms = true, directory = '{}' }}", TestCa::url());
-        add_keys(
-            &mut spec,
-            &format!(
-                "environment.PHX_HOST = '{DOMAIN}'\nproxy = {{ domains = ['{DOMAIN}'], https = {https} }}"
-            ),
-        )?;
+        add_keys(&mut spec, &format!("proxy = {{ domains = ['{DOMAIN}'], https = {https} }}"))?;
         if self.project.is_none() {
             add_keys(&mut spec, SAMPLE_KEYS)?;
         }
@@ -115,10 +105,7 @@ impl OwnProject {
     }
 }
 
-fn add_keys(spec: &mut Table, text: &str) -> anyhow::Result<()> {
-    for (name, keys) in text.parse::<Table>()? {
-        let section = spec.entry(name).or_insert(Value::Table(Table::new()));
-        section.as_table_mut().context("expected a section")?.extend(keys.try_into::<Table>()?);
-    }
+fn add_keys(spec: &mut Table, lines: &str) -> anyhow::Result<()> {
+    crate::checkout::merge(spec, lines.parse()?);
     Ok(())
 }

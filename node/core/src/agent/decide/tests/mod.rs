@@ -136,6 +136,7 @@ impl Case {
             failing_first: false,
             watches_peers: false,
             spec_restored: None,
+            task_mode: Default::default(),
             tasks: vec![],
         };
         let observation = seen(Some(("0.1.0", "a")), Some("0.1.0"));
@@ -162,6 +163,7 @@ impl Case {
                 late_crashes: Vec::new(),
                 site_failure: None,
                 stuck_replacement: None,
+                learned: Default::default(),
                 spec_trial: None,
                 maintenance: None,
                 https: Default::default(),

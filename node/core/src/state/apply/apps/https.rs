@@ -10,7 +10,7 @@ use crate::state::apply::about::About;
 use crate::state::apply::{Context, DONE};
 use crate::state::event::EventDetail;
 use crate::state::rejection::Rejection;
-use crate::state::secret::SecretVersion;
+use crate::state::secret::{SecretOrigin, SecretVersion};
 use crate::state::{ClusterState, Outcome};
 use jiff::Timestamp;
 use std::collections::BTreeSet;
@@ -131,7 +131,13 @@ fn renew(https: &mut Https, replaces_keys: bool, at: Timestamp) {
 impl App {
     pub(super) fn store_https_key(&mut self, number: KeyId, key: &SealedKey, set_at: Timestamp) {
         let SealedKey { value, keys } = key.clone();
-        let sealed = SecretVersion { value, keys, set_at, former_readers: BTreeSet::new() };
+        let sealed = SecretVersion {
+            value,
+            keys,
+            set_at,
+            former_readers: BTreeSet::new(),
+            origin: SecretOrigin::Operator,
+        };
         self.secrets.entry(KEYS.to_owned()).or_default().insert(number, Arc::new(sealed));
     }
 

@@ -1,5 +1,6 @@
 //! Applies the commands that concern an app outside of its rollouts.
 
+mod data;
 mod https;
 mod identities;
 mod late_crashes;

@@ -12,11 +12,11 @@ use crate::state::node::{Membership, NodeRecord};
 use crate::state::rejection::Rejection;
 use crate::state::rollout::{LeftOut, Step};
 use crate::state::{ClusterState, Outcome};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl ClusterState {
-    /// Gives each app an instance on every node that has its labels. A node that stops matching but has the app
+    /// Gives each app an instance on every node that it [selects](App::selection). A node that stops matching but has the app
     /// installed keeps its instance until a rollout removes it.
     pub(in crate::state) fn place_apps(&mut self) {
         let nodes: Vec<_> = self.nodes.values().cloned().collect();
@@ -31,20 +31,26 @@ impl ClusterState {
             let takes_part =
                 |node: &NodeId| in_rollout.get(&app.spec.name).is_some_and(|nodes| nodes.contains(node));
             let before: Vec<NodeId> = app.instances.keys().copied().collect();
+            for node in nodes.iter().filter(|node| !node.is_present()) {
+                app.instances.remove(&node.id);
+            }
+            let selected = selected_among(app, &nodes);
             for node in &nodes {
-                if node.is_present() && node.carries(&app.spec.placement) {
+                if selected.contains(&node.id) {
                     let instance = app.instances.entry(node.id).or_default();
                     if instance.leaves {
                         Arc::make_mut(instance).leaves = false;
                     }
-                } else if !node.is_present()
-                    || (!takes_part(&node.id)
-                        && app.instances.get(&node.id).is_some_and(|instance| instance.is_empty()))
+                } else if !takes_part(&node.id)
+                    && app.instances.get(&node.id).is_some_and(|instance| instance.is_empty())
                 {
                     app.instances.remove(&node.id);
                 }
             }
             identity(app, &nodes);
+            if app.instances.keys().any(|node| before.binary_search(node).is_err()) {
+                outdate_reports(app);
+            }
             if !app.instances.keys().copied().eq(before) {
                 app.basis += 1;
             }
@@ -76,8 +82,8 @@ impl ClusterState {
     /// Nodes that have the app installed but do not match its spec.
     #[must_use]
     pub fn misplaced(&self, app: &App) -> Vec<NodeId> {
-        let is_misplaced =
-            |node: &NodeId| self.present(*node).is_ok_and(|record| !record.carries(&app.spec.placement));
+        let selects = app.selection();
+        let is_misplaced = |node: &NodeId| self.present(*node).is_ok_and(|record| !selects(record));
         let stays = app.instances.iter().filter(|(_, instance)| !instance.leaves && !instance.is_empty());
         let nodes = stays.map(|(node, _)| *node).filter(is_misplaced).collect();
         if self.format.has(Change::Revisions) { nodes } else { Vec::new() }
@@ -211,5 +217,22 @@ impl ClusterState {
         let is_stopped = !app.running && self.shares_root_with(app, node).is_some();
         let ends = app.ends_on(node) && self.others_in_root(&app.spec, record).next().is_some();
         self.format.has(Change::Revisions) && (is_stopped || ends)
+    }
+}
+
+fn selected_among(app: &App, nodes: &[Arc<NodeRecord>]) -> BTreeSet<NodeId> {
+    let selects = app.selection();
+    let selected = nodes.iter().filter(|node| node.is_present() && selects(node)).map(|node| node.id);
+    // A pinned app that has lost its only host gets a single one.
+    let limit = if app.instances.is_empty() && app.data_policy().is_pinned { 1 } else { usize::MAX };
+    selected.take(limit).collect()
+}
+
+/// Asks the app's hosts for new reports, because it may have written its first data since their last ones.
+fn outdate_reports(app: &mut App) {
+    for instance in app.instances.values_mut().filter(|instance| instance.data.is_some()) {
+        if let Some(data) = &mut Arc::make_mut(instance).data {
+            Arc::make_mut(data).is_outdated = true;
+        }
     }
 }

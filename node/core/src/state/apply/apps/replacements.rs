@@ -30,7 +30,7 @@ impl App {
         let has_just_healed =
             self.instances.values().any(|one| one.was_just_replaced(now) && one.is_healthy());
         let is_idle = self.running && self.rollout.is_none();
-        self.spec.restart_stuck && is_idle && self.stuck_replacement.is_none() && !has_just_healed
+        self.restarts_stuck() && is_idle && self.stuck_replacement.is_none() && !has_just_healed
     }
 }
 

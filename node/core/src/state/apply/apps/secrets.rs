@@ -7,7 +7,7 @@ use crate::state::apply::{Context, DONE};
 use crate::state::event::EventDetail;
 use crate::state::migrate::rules::Change;
 use crate::state::rejection::Rejection;
-use crate::state::secret::{SealedFor, SecretVersion};
+use crate::state::secret::{SealedFor, SecretOrigin, SecretVersion};
 use crate::state::{ClusterState, Outcome};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,11 @@ impl ClusterState {
         secret: &str,
         value: &[u8],
         keys: &BTreeMap<NodeId, Vec<u8>>,
+        origin: SecretOrigin,
     ) -> Outcome {
+        if origin == SecretOrigin::Generated && self.secret_versions(name).contains_key(secret) {
+            return DONE;
+        }
         if !self.format.has(Change::EarlySecrets) {
             self.app(name)?;
         }
@@ -32,6 +36,7 @@ impl ClusterState {
             keys: keys.clone(),
             set_at: context.at,
             former_readers: BTreeSet::new(),
+            origin,
         });
         if let Some(app) = self.apps.get_mut(name) {
             app.secrets.entry(secret.to_owned()).or_default().insert(version, sealed);
@@ -44,6 +49,7 @@ impl ClusterState {
                 .or_default()
                 .insert(secret.to_owned(), [(version, sealed)].into());
         }
+        self.pass_secrets(name);
         self.add_event(context, About::app(name), EventDetail::SecretSet { name: secret.to_owned() });
         DONE
     }
@@ -63,7 +69,7 @@ impl ClusterState {
         if !app.spec.secrets.contains_key(secret) {
             return Err(Rejection::NoSuchSecret { app: name.clone(), name: secret.to_owned() });
         }
-        let needs_it = |spec: &AppSpec| spec.required_secrets().contains(secret);
+        let needs_it = |spec: &AppSpec| spec.as_written().required_secrets().contains(secret);
         if needs_it(&app.spec)
             || app.previous_spec().is_some_and(needs_it)
             || app.password_secret() == Some(secret)
@@ -75,8 +81,17 @@ impl ClusterState {
             app.basis += 1;
             app.forget_secrets();
         }
+        self.pass_secrets(name);
         self.add_event(context, About::app(name), EventDetail::SecretRemoved { name: secret.to_owned() });
         DONE
+    }
+
+    /// Brings the variables of the app's spec in line with its secrets.
+    pub(super) fn pass_secrets(&mut self, name: &AppName) {
+        let secrets = self.secrets_to_pass(name);
+        if let Some(app) = self.apps.get_mut(name) {
+            app.spec.pass_secrets(&secrets);
+        }
     }
 
     /// Stores the keys of secrets that were sealed for more nodes. Ignores versions that have been dropped.

@@ -29,7 +29,8 @@ impl ClusterState {
         let Some(app) = self.apps.get_mut(name) else { return };
         let Some(trial) = app.spec_trial.take().filter(|_| !is_committed(&rollout, app)) else { return };
         let restored = app.restore_spec(Arc::unwrap_or_clone(trial));
-        let spec = app.spec.clone();
+        self.pass_secrets(name);
+        let Ok(spec) = self.app(name).map(|app| app.spec.clone()) else { return };
         // The previous spec was valid, so this fails only if a VM of the trial still uses the new node names.
         if let Ok(cluster) = self.cluster_for(&spec)
             && let Some(app) = self.apps.get_mut(name)

@@ -37,7 +37,9 @@ impl ClusterState {
         let name = &spec.name;
         // Secrets are set by a separate command.
         let secrets = self.secret_versions(name);
-        let spec = &AppSpec { secrets, ..spec.clone() };
+        let mut spec = AppSpec { secrets, ..spec.clone() };
+        spec.pass_secrets(&self.secrets_to_pass(name));
+        let spec = &spec;
         if let Some(app) = self.apps.get(name).filter(|app| app.removal.is_some()) {
             let nodes = app.instances.keys().copied().collect();
             return Err(Rejection::BeingRemoved { app: name.clone(), nodes });
@@ -86,6 +88,9 @@ impl ClusterState {
                 EventDetail::SpecChanged
             }
         };
+        if let Some(app) = self.apps.get_mut(name).filter(|app| app.spec.derived.is_some()) {
+            app.learn_from_spec();
+        }
         self.place_apps();
         Ok(Some(event))
     }
@@ -247,6 +252,21 @@ impl ClusterState {
     }
 }
 
+impl App {
+    /// Remembers the secrets that only the proxy may have. A spec without an overlap gives overlaps another chance.
+    pub(in crate::state) fn learn_from_spec(&mut self) {
+        let learned = Arc::make_mut(&mut self.learned);
+        for spec in self.settings.values().map(Arc::as_ref).chain([&self.spec]) {
+            learned
+                .site_secrets
+                .extend(spec.password_secret().into_iter().chain(spec.dns_secrets()).map(str::to_owned));
+        }
+        if self.spec.upgrade.overlap.is_none() {
+            learned.lost_names.clear();
+        }
+    }
+}
+
 /// The permanent and the running revision, which plans depend on.
 pub(in crate::state) fn revisions_of(observation: &Observation) -> (Option<&Revision>, Option<&Revision>) {
     let permanent = observation.permanent.as_ref();
@@ -274,6 +294,7 @@ fn new_app(spec: &AppSpec) -> App {
         site_failure: None,
         stuck_replacement: None,
         spec_trial: None,
+        learned: Arc::default(),
         maintenance: None,
         https: Arc::default(),
         listed: Arc::default(),

@@ -65,6 +65,7 @@ impl ClusterState {
             | Command::ReplaceOperatorKey { .. }
             | Command::Certify { .. }
             | Command::SetSecret { .. }
+            | Command::SetGeneratedSecret { .. }
             | Command::SealSecrets { .. }
             | Command::SetWebhook { .. } => true,
             _ => false,

@@ -1,6 +1,7 @@
 //! Applies plans and the operator commands that control rollouts.
 
 use crate::ids::{NodeId, PlanId, RolloutId};
+use crate::state::app::data::TaskMode;
 use crate::state::apply::about::About;
 use crate::state::apply::{Context, DONE};
 use crate::state::command::Applied;
@@ -60,6 +61,7 @@ impl ClusterState {
         let mut spec = app.applied_with(plan.to.settings);
         spec.upgrade.method =
             plan.proposal.as_ref().and_then(|one| one.method).unwrap_or(spec.upgrade.method);
+        spec.min_healthy = app.min_healthy();
         let begun = Rollout {
             id: rollout,
             nodes: plan
@@ -82,6 +84,7 @@ impl ClusterState {
             failing_first: self.format.has(Change::FailingFirst) && plan.kind().puts_failing_first(app),
             watches_peers: self.format.has(Change::Peers),
             spec_restored: None,
+            task_mode: if plan.runs_tasks { app.data_policy().tasks } else { TaskMode::default() },
             plan: Arc::clone(&plan),
         };
         self.next.rollout += 1;

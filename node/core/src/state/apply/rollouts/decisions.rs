@@ -1,7 +1,7 @@
 //! Applies the reconciler's decisions.
 
 use super::controls::wrong_phase;
-use crate::format::FactOrText;
+use crate::format::{FactOrText, Format};
 use crate::ids::{AppName, Generation, NodeId, RolloutId};
 use crate::state::app::Order;
 use crate::state::apply::about::About;
@@ -276,6 +276,10 @@ impl ClusterState {
             app.forget_late_crashes();
         }
         self.end_spec_trial(context, id);
+        if self.format >= Format::OF_0_7 {
+            // The rollout may have shown that the app has local data.
+            self.place_apps();
+        }
         if let Some(outcome) = outcome {
             self.add_event(context, About::rollout(&name, id), EventDetail::Ended { outcome });
         }

@@ -53,13 +53,14 @@ impl ClusterState {
         plan: &Plan,
     ) -> Result<(), Rejection> {
         let Some(proposal) = &plan.proposal else { return Ok(()) };
-        let is_available = |step: &PlanStep| {
-            self.present(step.node)
-                .is_ok_and(|node| node.drain.is_none() && node.carries(&proposal.spec.placement))
-        };
+        let supposed = self.supposing(proposal)?;
+        let app = supposed.app(&plan.app)?;
+        let selects = app.selection();
+        let is_available =
+            |step: &PlanStep| self.present(step.node).is_ok_and(|node| node.drain.is_none() && selects(node));
         let has_release =
             self.release(&plan.to.name, &plan.to.version).is_ok_and(|record| plan.to.is_of(&record.id));
-        let has_secrets = self.supposing(proposal)?.app(&plan.app)?.unset_secrets().is_empty();
+        let has_secrets = app.unset_secrets().is_empty();
         if !(plan.steps.iter().all(is_available) && has_release && has_secrets) {
             return Err(self.stale(plan));
         }

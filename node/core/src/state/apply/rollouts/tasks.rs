@@ -17,12 +17,13 @@ impl ClusterState {
         name: &str,
         node: NodeId,
     ) -> Outcome {
-        let app_name = self.rollout(id)?.plan.app.clone();
+        let (app_name, mode) =
+            self.rollout(id).map(|rollout| (rollout.plan.app.clone(), rollout.task_mode))?;
         let app = self.apps.get_mut(&app_name).ok_or_else(|| Rejection::NoSuchApp(app_name.clone()))?;
         if app.task.is_some() {
             return Err(Rejection::Superseded(Superseded::Task));
         }
-        app.task = Some(TaskOrder { id: context.id, rollout: id, node });
+        app.task = Some(TaskOrder { id: context.id, rollout: id, node, is_offline: mode.is_offline });
         let run = TaskRun {
             id: context.id,
             name: name.to_owned(),
@@ -32,7 +33,7 @@ impl ClusterState {
             output: Output::default(),
         };
         let rollout = self.rollout_mut(id)?;
-        rollout.tasks.retain(|earlier| earlier.name != name);
+        rollout.tasks.retain(|earlier| earlier.name != name || (mode.is_per_host && earlier.node != node));
         rollout.tasks.push(run);
         self.add_event(
             context,

@@ -1,0 +1,3 @@
+defmodule Ledger.Edition do
+  def text, do: "Edition 1"
+end

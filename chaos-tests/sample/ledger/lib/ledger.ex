@@ -1,0 +1,11 @@
+defmodule Ledger do
+  use Application
+
+  def start(_type, _args) do
+    # What any app leaves in its working directory.
+    File.mkdir_p!("uploads")
+    File.read("cache/rates.json")
+    :logger.add_handler(:file, :logger_std_h, %{config: %{file: ~c"requests.txt"}})
+    Supervisor.start_link([Ledger.Book, Ledger.Scheduler, Ledger.Server], strategy: :one_for_one)
+  end
+end
