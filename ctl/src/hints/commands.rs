@@ -71,8 +71,10 @@ fn every_command_in_a_message_parses() {
 #[test]
 fn every_option_in_a_message_exists() {
     let option = Regex::new(r"(?:^|[ (`])(--[a-z][a-z-]*)").unwrap();
-    let foreign =
-        Regex::new(r"\b(?:cmd|dpkg|git|journalctl|mix|nft|rebar3|systemctl|systemd-run) [^`\n]*").unwrap();
+    let foreign = Regex::new(
+        r"\b(?:bun|cmd|dpkg|git|journalctl|mix|nft|pnpm|rebar3|systemctl|systemd-run|yarn) [^`\n]*",
+    )
+    .unwrap();
     let find = |message: &str| -> Vec<String> {
         option.captures_iter(&foreign.replace_all(message, "")).map(|groups| groups[1].to_owned()).collect()
     };

@@ -475,7 +475,7 @@ mod tests {
         ])
         .unwrap();
         assert_eq!(facts.fixed().unwrap().labels["role"], "web");
-        assert_eq!(facts.apps.unwrap().unwrap(), [relupd_core::spec::parse("name = 'blog'").unwrap()]);
+        assert_eq!(facts.apps.unwrap().unwrap(), [relupd_core::spec::read("name = 'blog'").unwrap()]);
         assert_eq!(facts.prepared_apps, ["blog"]);
         assert_eq!(facts.app.namesake, Some(1001));
     }

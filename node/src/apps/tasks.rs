@@ -176,7 +176,9 @@ impl TaskWorker {
                 settings.environment.extend(name_variable(tasks, &command, erts.as_ref(), &name));
             }
             Err(reason) => {
-                return self.report(Printed::default(), Some(TaskEnd::Failed { reason: reason.line() })).await;
+                return self
+                    .report(Printed::default(), Some(TaskEnd::Failed { reason: reason.line() }))
+                    .await;
             }
         }
         let task = tasks.prepare(self.id, command, settings).await?;

@@ -11,6 +11,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("driver", "driver = 'erlang'"),
     ("keep", "keep = 2"),
     ("packages", "packages = ['curl']"),
+    ("nodes.data", "nodes.data = 'per-host'"),
     ("nodes.labels.role", "nodes.labels.role = 'database'"),
     ("service.kind", "service.kind = 'systemd'"),
     ("service.unit", "service = { kind = 'systemd', unit = 'relupd-app@blog.service' }"),

@@ -174,7 +174,7 @@ mod tests {
         for (aliases, asset, expected) in [
             (r#""assets.build": []"#, ("assets/js/app.js", ""), r#""assets.deploy": ["assets.build"]"#),
             (r#""assets.deploy": ["esbuild shop"]"#, ("assets/js/app.js", ""), ""),
-            (r#""assets.deploy": ["esbuild shop"]"#, packages, "npm ci"),
+            (r#""assets.deploy": ["esbuild shop"]"#, packages, "npm install"),
             (r#""assets.deploy": ["cmd npm ci", "esbuild shop"]"#, packages, ""),
             ("", ("assets/logo.png", ""), ""),
         ] {

@@ -3,6 +3,7 @@
 use super::modules::compare;
 use crate::libraries::is_platform;
 use crate::releases::{Program, Programs, ReadEntry, Release, analyze, have_same_content};
+use relupd_release::function::vm_name;
 use relupd_release::info::ReleaseError;
 use std::collections::BTreeSet;
 
@@ -55,7 +56,7 @@ fn reachable<'a>(program: &Program<'a>, code: &str) -> BTreeSet<&'a str> {
     let words = code.split(|c: char| !c.is_alphanumeric() && c != '_' && c != '.');
     // A word such as `Shop.Release.migrate` ends in a function.
     let names = words.flat_map(|word| [word, word.rsplit_once('.').map_or(word, |(module, _)| module)]);
-    let find = |name: &str| own.get(name).or_else(|| own.get(format!("Elixir.{name}").as_str())).copied();
+    let find = |name: &str| own.get(vm_name(name).as_str()).copied();
     let (mut reached, mut open) = (BTreeSet::new(), Vec::from_iter(names.filter_map(find)));
     while let Some(module) = open.pop() {
         if reached.insert(module)

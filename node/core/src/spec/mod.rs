@@ -31,12 +31,13 @@ mod upgrade;
 mod url_paths;
 mod window;
 mod write;
+mod written;
 
 pub use check::{
     InvalidSecret, check_package, check_secret, check_secret_name, check_variable_size, is_https,
 };
 pub use defaults::{BIND_VARIABLE, ReleaseTraits, RunningDistribution, SIGNING_KEY};
-pub use derived::{Derived, DerivedKey, DistributionReason, read};
+pub use derived::{Derived, DerivedKey, DistributionReason};
 pub use distribution::{Distribution, DistributionMode, MODE_VARIABLE};
 pub use domains::listed_name;
 pub use gates::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
@@ -57,6 +58,7 @@ pub use setup::HostSetup;
 pub use template::{NodeVariables, secrets_in};
 pub use window::Window;
 pub use write::to_toml;
+pub use written::read;
 
 pub use app::{AppSpec, DataLayout, DriverKind, HealthCheck, HealthPolicy, Paths, Probe, ServiceKind};
 pub use upgrade::{

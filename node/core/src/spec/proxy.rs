@@ -311,7 +311,7 @@ mod tests {
     fn mistakes_are_explained() {
         let overlapping = format!("{BY_VARIABLE}[upgrade]\nrestart = \"overlap\"");
         for (proxy, rest, expected) in [
-            ("", "", "the app's port is unknown"),
+            ("", "[environment]\nPORT = 'http'", "the app's port is unknown"),
             ("ports = [4000]", "[upgrade]\nhold_drain = '1h'", "at most 2m 30s"),
             ("domains = ['a.org']\nredirects = { www = 'a.org' }", BY_VARIABLE, "not a full domain name"),
             ("domains = ['a.org']\nredirects = { www.a.org = 'a.org' }", BY_VARIABLE, "needs quotes"),

@@ -378,7 +378,6 @@ fn each_slot_has_its_own_port() {
 #[test]
 fn refuses_specs_that_cannot_overlap() {
     one_problem(OVERLAP, "upgrade", &["needs `[proxy]` or `[listen]`"]);
-    one_problem("upgrade.drain = \"5s\"", "upgrade.drain", &["only with"]);
     let common = "health.check = [{ name = \"front\", tcp = \"localhost:80\" }]\n";
     one_problem(&format!("{LISTEN}{OVERLAP}{common}"), "health", &["\"front\" cannot tell", "{{app.port}}"]);
     one_problem(&format!("{LISTEN}{}", OVERLAP.replace("5s", "5m")), "upgrade", &["revert_deadline"]);

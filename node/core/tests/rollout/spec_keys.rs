@@ -118,9 +118,10 @@ const KEYS: &[(&str, &str, &str, Effect)] = &[
 ];
 
 /// Keys that no driver reads. They select the app or its nodes, or are read from the spec that the rollout stores.
-const OF_THE_CLUSTER: [&str; 25] = [
+const OF_THE_CLUSTER: [&str; 26] = [
     "health.min_healthy",
     "name",
+    "nodes.data",
     "nodes.labels",
     "upgrade.already_unhealthy",
     "upgrade.bake",

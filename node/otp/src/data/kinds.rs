@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 /// The second word of a DETS file (`dets_v9.erl`).
 const DETS_MAGIC: &[u8] = &[0x00, 0xab, 0xcd, 0xef];
 
-const SQLITE_MAGIC: &[u8] = b"SQLite format 3\0";
+const SQLITE_MAGIC: &[u8] = b"SQLite format ";
 
 /// SQLite keeps changes in these files next to a database.
 const JOURNALS: [&str; 3] = ["-journal", "-shm", "-wal"];

@@ -44,7 +44,7 @@ fn open_databases_count_wherever_they_are_and_other_open_files_unless_they_are_d
     let _open = [
         home.open("Mnesia.shop/LATEST.LOG", b"", false, true),
         home.open("cache/rates", b"\0\0\0\0\x00\xab\xcd\xef and the rest", true, false),
-        home.open("shop.db", b"SQLite format 3\0", true, false),
+        home.open("shop.db", b"SQLite format \x33\0", true, false),
         home.open("shop.db-wal", b"", true, false),
         home.open("index.bin", b"", true, false),
         home.open("export.csv", b"", false, false),

@@ -57,7 +57,7 @@ pub(super) fn ended_deploy<'a>(
 
 /// Secrets have commands of their own.
 pub(super) fn is_same(one: &AppSpec, other: &AppSpec) -> bool {
-    one == other || *one == AppSpec { secrets: one.secrets.clone(), ..other.clone() }
+    one == other || one.derives_like(&AppSpec { secrets: one.secrets.clone(), ..other.clone() })
 }
 
 fn meanwhile(old: &AppSpec, app: &App) -> Option<&'static str> {

@@ -3,6 +3,7 @@
 
 use super::specs::{ended_deploy, is_same};
 use super::violation::{Violation, broken};
+use relupd_core::format::Format;
 use relupd_core::spec::{AppSpec, GateAction, Signal, UpgradePolicy};
 use relupd_core::state::command::{Applied, Command};
 use relupd_core::state::rejection::Rejection;
@@ -43,7 +44,10 @@ pub(super) fn a_spec_changes_only_when_it_is_applied_or_its_deploy_starts(
     };
     // Which raises keep the old defaults is tested with the state machine.
     let is_raised = !before.is_live() && after.is_live();
+    let begins_deriving = before.format < Format::OF_0_7 && after.format >= Format::OF_0_7;
     let matches = |before: &AppSpec, after: &AppSpec| {
+        // The raise may change only what the spec leaves to relupd.
+        let after = &if begins_deriving { after.as_written().as_explicit() } else { after.clone() };
         is_same(before, after) || (is_raised && keeps_old_defaults(before, after))
     };
     let mut others = after.apps.iter().filter(|(name, _)| ended_deploy(before, after, name).is_none());

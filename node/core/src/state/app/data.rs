@@ -1,42 +1,18 @@
 //! Decides what follows from where an app keeps its data: overlap, failover, placement, `min_healthy` and where tasks run.
 
+use super::learned::LostName;
 use super::{App, Instance};
-use crate::ids::{NodeId, RolloutId};
+use crate::ids::NodeId;
 use crate::spec::{AppSpec, DataLayout, DerivedKey, DriverKind, MinHealthy, RunningDistribution};
 use crate::state::node::NodeRecord;
 use crate::storage::{DataFile, DataKind, HostData, MnesiaCopies, Storage};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
 
 /// These set up copies of Mnesia's tables on every node.
 const MNESIA_CLUSTERS: [&str; 3] = ["ekka", "mnesiac", "mria"];
 
 /// With one of these, the first tasks may create a database on their host.
 const LOCAL_DATABASES: [&str; 6] = ["cubdb", "eleveldb", "esqlite", "exqlite", "mnesia", "rocksdb"];
-
-/// What the cluster has learned about an app, and must not forget with a host or a spec.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Learned {
-    /// The storage of a host that was removed with its data. It counts until another host reports data.
-    pub lost_storage: Option<Storage>,
-    /// A global name that was lost in an overlap, by node.
-    pub lost_names: BTreeMap<NodeId, LostName>,
-    /// The secrets that `proxy.password` or `dns_command` has ever used.
-    pub site_secrets: BTreeSet<String>,
-}
-
-impl Learned {
-    pub(super) fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LostName {
-    pub name: String,
-    /// The rollout that was running at the time.
-    pub rollout: Option<RolloutId>,
-}
 
 /// How a rollout runs its tasks. By default, each runs once, beside the running app.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

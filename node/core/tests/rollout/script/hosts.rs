@@ -11,6 +11,7 @@ use relupd_core::state::app::{App, Assignment, Order};
 use relupd_core::state::command::{Command, OrphanOutcome, Report};
 use relupd_core::state::release::RevisionId;
 use relupd_core::state::rollout::{Cause, Failure, Phase, Stage, Step, TriedStrategy, Turn};
+use relupd_core::storage::HostData;
 use std::collections::BTreeMap;
 
 pub struct Host {
@@ -245,7 +246,7 @@ pub fn answer_all(world: &mut World, hosts: &mut BTreeMap<u64, Host>) -> bool {
         moved |= answer(world, *number, host);
     }
     for (number, host) in hosts.iter().filter(|(_, host)| host.reachable) {
-        moved |= observe(world, *number, host);
+        moved |= observe(world, *number, host) | report_data(world, *number, host);
     }
     moved
 }
@@ -303,6 +304,18 @@ fn observe(world: &mut World, number: u64, host: &Host) -> bool {
             differs: [].into(),
         })
         .unwrap();
+    true
+}
+
+/// The app keeps no data, but further hosts wait until the cluster knows that.
+fn report_data(world: &mut World, number: u64, host: &Host) -> bool {
+    let (node, record) = (node(number), &world.state.apps[&app()]);
+    let Some(instance) = record.instances.get(&node) else { return false };
+    let is_due = instance.data.as_ref().is_none_or(|data| data.is_outdated);
+    if record.spec.derived.is_none() || host.running.is_none() || !is_due {
+        return false;
+    }
+    world.apply(Command::ReportData { node, app: app(), data: HostData::default() }).unwrap();
     true
 }
 

@@ -2,7 +2,7 @@
 
 use crate::ids::{AppName, NodeId};
 use crate::state::app::App;
-use crate::state::app::data::LostName;
+use crate::state::app::learned::LostName;
 use crate::state::apply::DONE;
 use crate::state::rejection::Rejection;
 use crate::state::{ClusterState, Outcome};
