@@ -13,7 +13,7 @@ fn assert_check(plan: &PlanJson, key: &str, result: &str, parts: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn overlap_warns_of_data_files_is_refused_for_dets_and_never_blocks_a_rollback() {
+async fn overlap_is_refused_for_data_files_and_never_blocks_a_rollback() {
     let test = TestCluster::formed(1).await;
     let slots = Some([(); 2].map(|()| test.cluster.another_app_port().unwrap()));
     let spec = SpecConfig { slots, upgrade: "method = \"restart\"", ..quick() };
@@ -28,7 +28,7 @@ async fn overlap_warns_of_data_files_is_refused_for_dets_and_never_blocks_a_roll
     let dets = format!("dets:open_file(orders, [{{file, \"{directory}/orders\"}}])");
 
     hold(&format!("file:open(\"{directory}/cart.sqlite3\", [read, write, raw])")).await;
-    assert_check(&ctl.plan(app, "0.2.0").await.unwrap(), "data-files", "warning", &["cart.sqlite3"]);
+    assert_check(&ctl.plan(app, "0.2.0").await.unwrap(), "data-files", "failed", &["cart.sqlite3"]);
     hold(&dets).await;
     assert_check(&ctl.plan(app, "0.2.0").await.unwrap(), "data-files", "failed", &["DETS", "orders"]);
     assert_says(&ctl.roll(app, "0.2.0").await.unwrap().summary.reason, &["data-files"]);

@@ -100,5 +100,6 @@ fn notes(plan: &v1::Plan, recent: Option<&Recent>) -> Vec<String> {
     }
     notes.extend(plan_nodes::failing_and_skipped(plan));
     notes.extend(plan_nodes::holds_and_gaps(plan));
+    notes.extend(plan_nodes::against_overlap(plan));
     notes
 }

@@ -38,10 +38,7 @@ pub(crate) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
         parts.extend(methods_text(&plan.steps, verbose));
         parts.extend(plan_nodes::holds_and_gaps(plan));
         parts.extend(reasons_text(&plan.steps, verbose));
-        let restarts = plan.steps.iter().any(|step| step.method() == v1::Method::Restart);
-        if restarts && !plan.against_overlap.is_empty() {
-            parts.push(format!("no overlap, because {}", plan.against_overlap));
-        }
+        parts.extend(plan_nodes::against_overlap(plan));
         parts.extend(tasks(plan));
         parts.extend(super::migrations::plan_text(plan));
         if !plan.leaving.is_empty() {

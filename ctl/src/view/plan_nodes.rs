@@ -29,6 +29,13 @@ pub(crate) fn skips_the_queue(plan: &v1::Plan, step: &v1::PlanStep) -> bool {
     plan.failing_first && step.failing() == v1::Failing::Down
 }
 
+/// Why the plan stops and starts an app whose spec asks for an overlap.
+pub(crate) fn against_overlap(plan: &v1::Plan) -> Option<String> {
+    let restarts = plan.steps.iter().any(|step| step.method() == v1::Method::Restart);
+    (restarts && !plan.against_overlap.is_empty())
+        .then(|| format!("no overlap, because {}", plan.against_overlap))
+}
+
 /// What the restarts mean for clients; `None` if no node restarts without an overlap.
 pub(crate) fn holds_and_gaps(plan: &v1::Plan) -> Option<String> {
     let mut lines = Grouped::default();

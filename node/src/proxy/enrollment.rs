@@ -34,8 +34,8 @@ impl Enrollment {
     }
 
     /// Returns whether the proxy serves every app. `may_run` is false if its unit is disabled.
-    pub(super) async fn check(&self, has_own_site: bool, may_run: bool) -> bool {
-        if has_own_site && !self.file.exists() {
+    pub(super) async fn check(&self, is_needed: bool, may_run: bool) -> bool {
+        if is_needed && !self.file.exists() {
             let file = self.file.clone();
             blocking(move || create(&file))
                 .await

@@ -235,8 +235,8 @@ impl HostProxy {
         loop {
             self.remove_gone_apps(cluster).await;
             let has_sites = !sites.borrow_and_update().is_empty();
-            relays.mark_unchanged();
-            let is_enrolled = self.enrollment.check(false, self.may_run()).await;
+            let is_needed = relays.borrow_and_update().as_ref().is_some_and(|relays| relays.is_needed);
+            let is_enrolled = self.enrollment.check(is_needed, self.may_run()).await;
             if has_sites || is_enrolled || (self.service.is_unit && self.may_run()) || self.is_listening() {
                 let _reported = self.route(&mut *self.routes.lock().await).await;
                 self.configure().await;
@@ -497,7 +497,8 @@ impl HostProxy {
         }
         let mut loader = self.loader.lock().await;
         let own = self.sites.borrow().clone();
-        let Relays { mut sites, mut peers, is_allowed } = self.relays.borrow().clone().unwrap_or_default();
+        let Relays { mut sites, mut peers, is_allowed, .. } =
+            self.relays.borrow().clone().unwrap_or_default();
         let is_enrolled = self.enrollment.check(!own.is_empty(), self.may_run()).await;
         if own.is_empty() && !(is_enrolled && is_allowed) {
             sites.clear();

@@ -7,6 +7,7 @@ use super::site_builder::{SiteBuilder, without_secrets};
 use crate::cluster::{Cluster, SecretKeeper};
 use relupd_core::ids::{AppName, NodeId};
 use relupd_core::state::ClusterState;
+use relupd_core::state::app::App;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -28,6 +29,8 @@ pub(super) struct Relays {
     pub(super) peers: PeerPlan,
     /// Whether the cluster lets this host serve them. Otherwise the proxy only keeps their names from its own apps.
     pub(super) is_allowed: bool,
+    /// An app selects this host, but stays with its data on another, so its visitors may come here.
+    pub(super) is_needed: bool,
 }
 
 /// Runs until the member stops. `relays` stays `None` until the daemon has caught up, so that the proxy keeps its
@@ -84,6 +87,9 @@ impl RelayBuilders<'_> {
             };
             sites.insert(name.clone(), Site { is_relayed: true, ..site });
         }
-        Some(Relays { sites, peers, is_allowed: own.runs_proxy })
+        let stays_away = |app: &App| own.carries(&app.spec.placement) && !app.instances.contains_key(&me);
+        let is_needed =
+            state.apps.values().any(|app| app.proxy().is_some() && app.removal.is_none() && stays_away(app));
+        Some(Relays { sites, peers, is_allowed: own.runs_proxy, is_needed })
     }
 }

@@ -75,9 +75,10 @@ async fn an_overlap_loses_no_global_name() {
 
     // That VM has taken the name over. This one registers it at boot.
     ledger.checkout.edit(SPEC, "takes-over", "gives-up").unwrap();
-    ledger.run("app stop --allow-downtime").await;
+    ledger.checkout.edit(SPEC, "'overlap'", "'stop'").unwrap();
     ledger.deploy().await;
-    ledger.run("app start").await;
+    ledger.checkout.edit(SPEC, "'stop'", "'overlap'").unwrap();
+    ledger.deploy().await;
     assert_says(&ledger.run("restart --yes").await, &["no process took over the global name scheduler"]);
     assert_eq!(ledger.page(0, "/scheduler").await, "true");
     assert_says(&ledger.run("restart --yes").await, &["no overlap, because no process took over"]);
@@ -86,20 +87,20 @@ async fn an_overlap_loses_no_global_name() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secret_reaches_the_app_unless_the_site_has_used_it_and_never_reaches_the_build() {
-    let ledger = Ledger::on_first_of(1, "environment.MODE = 'of-the-spec'").await;
+    let ledger = Ledger::on_first_of(1, "environment.FLAVOR = 'of-the-spec'").await;
     let variable = async |name: &str| {
         let value = ledger.run(&format!("app rpc ledger System.get_env(\"{name}\")")).await;
         value.trim().to_owned()
     };
     ledger
         .checkout
-        .write("../secrets", "MAIL_KEY=for-the-mailer\nMODE=of-a-secret\nSITE=for-the-visitors")
+        .write("../secrets", "MAIL_KEY=for-the-mailer\nFLAVOR=of-a-secret\nSITE=for-the-visitors")
         .unwrap();
     ledger.run("secrets import ../secrets").await;
     ledger.checkout.edit(SPEC, "domains =", "password = '{{secret.SITE}}', domains =").unwrap();
     assert_says(&ledger.deploy().await, &["environment.MAIL_KEY = {{secret.MAIL_KEY}}", "environment.PORT"]);
     assert_ne!(variable("MAIL_KEY").await, "nil");
-    assert_eq!(variable("MODE").await, "\"of-the-spec\"");
+    assert_eq!(variable("FLAVOR").await, "\"of-the-spec\"");
 
     ledger.checkout.edit(SPEC, "password = '{{secret.SITE}}', ", "").unwrap();
     ledger.run("secrets remove MAIL_KEY").await;
@@ -110,7 +111,7 @@ async fn a_secret_reaches_the_app_unless_the_site_has_used_it_and_never_reaches_
     ledger.checkout.shell("mkdir config").await.unwrap();
     ledger
         .checkout
-        .write("config/config.exs", "import Config\nconfig :ledger, mode: System.get_env(\"MODE\")")
+        .write("config/config.exs", "import Config\nconfig :ledger, flavor: System.get_env(\"FLAVOR\")")
         .unwrap();
     ledger.checkout.commit("Read a variable too early").await.unwrap();
     assert_says(
@@ -118,7 +119,7 @@ async fn a_secret_reaches_the_app_unless_the_site_has_used_it_and_never_reaches_
         &["config/config.exs:2", "--force"],
     );
     let deployed =
-        ledger.checkout.command("deploy --yes --force").env("MODE", "of-the-shell").output().await.unwrap();
+        ledger.checkout.command("deploy --yes --force").env("FLAVOR", "of-the-shell").output().await.unwrap();
     assert!(deployed.status.success(), "{deployed:?}");
-    assert_eq!(ledger.run("app rpc ledger Application.get_env(:ledger,:mode)").await.trim(), "nil");
+    assert_eq!(ledger.run("app rpc ledger Application.get_env(:ledger,:flavor)").await.trim(), "nil");
 }

@@ -318,7 +318,7 @@ mod tests {
             ("ports = [80]", "", "the proxy listens on ports 80 and 443"),
             ("ports = [70000, 1]", BY_VARIABLE, "proxy.ports"),
             ("ports = [4000, 4000]", BY_VARIABLE, "two different ports"),
-            ("ports = [4000, 4001]", "", "no variable"),
+            ("ports = [4000, 4001]", "[environment]\nPORT = '4000'", "no variable"),
             ("ports = [4000]", &overlapping, "needs two ports"),
             ("domains = ['a.*.example.com']", BY_VARIABLE, "whole first label"),
             ("domains = ['*.com']", BY_VARIABLE, "whole first label"),

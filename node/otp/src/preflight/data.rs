@@ -24,7 +24,6 @@ use relupd_core::spec::DistributionMode;
 use relupd_core::storage::{DataFile, DataKind};
 use relupd_core::{chain, message};
 use relupd_host::driver::backend::NextStart;
-use relupd_host::driver::checks::warning;
 use relupd_host::driver::checks::{check, failed};
 use relupd_host::driver::start::foreign_vm;
 use relupd_host::files::{blocking, read_optional};
@@ -236,15 +235,9 @@ fn shared_files(files: OpenFiles<'_>) -> CheckResult {
     if let Some(tables) = listed(files, DataKind::Dets) {
         return failed(format!("DETS has {tables} open; writes from a second VM would lose data"), remedy);
     }
-    if let Some(file) = files.iter().find(|file| matches!(file.kind, DataKind::File | DataKind::Raft)) {
-        return failed(
-            format!("the app keeps data in {file}; writes from a second VM would lose data"),
-            remedy,
-        );
-    }
-    // A database has locks, and other output does not come back to the app.
-    let warning = |paths| warning(format!("both VMs will have {paths} open for writing"));
-    list_paths(files.iter().map(|file| &file.path)).map_or(CheckResult::Passed, warning)
+    files.first().map_or(CheckResult::Passed, |file| {
+        failed(format!("the app keeps data in {file}, which a second VM cannot share"), remedy)
+    })
 }
 
 /// `node-name`. `running` is `None` if the app is down; the name then comes from the schemas in its working directory.
