@@ -37,8 +37,10 @@ impl Crowd {
     pub async fn apply(&self, spec: &str) -> anyhow::Result<()> {
         let head =
             "root = \"DIR/{{node.name}}/opt/crowd\"\nhealth.interval = \"200ms\"\nupgrade.bake = \"200ms\"";
-        let text =
-            format!("name = \"{APP}\"\n{head}\n{spec}\n").replace("DIR", &self.directory.to_string_lossy());
+        // The tests of distribution start from the release's own.
+        let mode = if spec.contains("distribution") { "" } else { "distribution.mode = \"release\"" };
+        let text = format!("name = \"{APP}\"\n{head}\n{mode}\n{spec}\n")
+            .replace("DIR", &self.directory.to_string_lossy());
         let path = self.directory.join("crowd.toml");
         std::fs::write(&path, text)?;
         self.ctl.run(&["app", "apply", &path.to_string_lossy()]).await.map(drop)

@@ -165,6 +165,7 @@ pub fn quick_spec(first: &str, port: u16) -> String {
 distribution.mode = "off"
 environment = {{ ADDRESS = "{{{{node.address}}}}", PORT = "{port}" }}
 health = {{ interval = "100ms", healthy_after = 1, unhealthy_after = 100, check = [{{ tcp = "{{{{node.address}}}}:{port}" }}] }}
+upgrade.stateful = "hot"
 upgrade.bake = "0s"
 "#
     )

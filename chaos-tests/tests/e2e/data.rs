@@ -27,7 +27,7 @@ async fn overlap_is_refused_for_data_files_and_never_blocks_a_rollback() {
     };
     let dets = format!("dets:open_file(orders, [{{file, \"{directory}/orders\"}}])");
 
-    hold(&format!("file:open(\"{directory}/cart.sqlite3\", [read, write, raw])")).await;
+    hold("file:open(\"cart.sqlite3\", [read, write, raw])").await;
     assert_check(&ctl.plan(app, "0.2.0").await.unwrap(), "data-files", "failed", &["cart.sqlite3"]);
     hold(&dets).await;
     assert_check(&ctl.plan(app, "0.2.0").await.unwrap(), "data-files", "failed", &["DETS", "orders"]);

@@ -192,7 +192,9 @@ async fn a_new_crash_rolls_the_canary_back_whatever_the_method() {
     let listen = format!(
         "listen = {{ address = \"{{{{node.address}}}}:{port}\", by = \"socket\", ports = [{a}, {b}] }}"
     );
-    let listen = format!("{listen}\nupgrade.restart = \"overlap\"\nupgrade.drain = \"1s\"");
+    let listen = format!(
+        "{listen}\nupgrade.restart = \"overlap\"\nupgrade.drain = \"1s\"\nupgrade.stateful = \"hot\""
+    );
     stage.apply(&format!("{NO_BAKE}\n{listen}")).await.unwrap();
     stage.ctl.carry_out(&stage.ctl.plan_settings(APP).await.unwrap()).await.unwrap();
     build_a_baseline(&stage, 60).await;

@@ -59,7 +59,14 @@ async fn the_local_guide_shows_a_real_deploy_and_rollback() {
     checkout.expect(0, "init").await.unwrap();
     let port = free_port(&[Ipv4Addr::LOCALHOST]).unwrap();
     let check = format!("[[health.check]]\ntcp = \"127.0.0.1:{port}\"");
-    checkout.write(SPEC, &format!("name = \"hello\"\nenvironment.PORT = \"{port}\"\n{check}\n")).unwrap();
+    checkout
+        .write(
+            SPEC,
+            &format!(
+                "name = \"hello\"\nenvironment.PORT = \"{port}\"\nupgrade.stateful = \"hot\"\n{check}\n"
+            ),
+        )
+        .unwrap();
     checkout.commit("Add a spec").await.unwrap();
     checkout.expect(0, "deploy --local --yes").await.unwrap();
 

@@ -29,7 +29,9 @@ async fn nothing_of_an_earlier_build_is_deployed() {
         .shell("mkdir -p rel/overlays/etc priv; echo old >rel/overlays/etc/old.pem; echo key | tee -a .gitignore >priv/key")
         .await
         .unwrap();
-    says(&checkout, 0, "deploy --yes", &["the release has 1 file that git ignores: priv/key"]).await;
+    says(&checkout, 1, "deploy --yes", &["1 file that git ignores, which may be private: priv/key"]).await;
+    checkout.edit(SPEC, "upgrade.bake", "build.ships = ['priv/key']\nupgrade.bake").unwrap();
+    checkout.expect(0, "deploy --yes").await.unwrap();
     assert_eq!(deployed(&test, "etc/old.pem").await.unwrap(), "old\n");
 
     // The module keeps its size, and gets an older date.
@@ -37,7 +39,7 @@ async fn nothing_of_an_earlier_build_is_deployed() {
     says(&checkout, 0, "deploy --yes", &["2 files changed"]).await;
     assert_eq!(deployed(&test, "etc/old.pem").await, None);
 
-    let piped = "build = { command = 'MIX_ENV=prod mix release --overwrite | tee log', archive = '_build/prod/rel/hello' }";
+    let piped = "build.command = 'MIX_ENV=prod mix release --overwrite | tee log'\nbuild.archive = '_build/prod/rel/hello'";
     checkout.edit(SPEC, "upgrade.bake", &format!("{piped}\nupgrade.bake")).unwrap();
     says(&checkout, 0, "deploy --yes", &["Nothing to do"]).await;
     checkout.edit(GREETING, "end", "dne").unwrap();

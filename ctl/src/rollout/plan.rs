@@ -7,6 +7,7 @@ use crate::error::exit::Exit;
 use crate::error::{Context as _, describe};
 use crate::output::human;
 use crate::prompt::risk::{Consent, Risks};
+use crate::view::app::derived_text;
 use crate::view::plan::{plan_text, would_be_refused};
 use crate::view::risks::flags;
 use relupd_core::risk::Risk;
@@ -34,6 +35,9 @@ pub(crate) async fn show(
         plan.risks = unreported_risks(&plan, recent.as_ref()).found;
     }
     session.format.print(&plan, |plan| plan_text(plan, session.verbose))?;
+    if let Some(text) = derived_text(&created.derived) {
+        session.format.note(format!("relupd sets:\n{text}"));
+    }
     session.format.note(incomplete.unwrap_or_else(|| next_command(&plan, command)));
     Ok(Exit::Done)
 }

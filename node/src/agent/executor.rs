@@ -110,45 +110,7 @@ impl ActionExecutor {
         Ended::Done(done)
     }
 
-    /// Takes the files that the app has created in its release along: before the switch, so that the app finds them, and
-    /// after it, for those that were created in between.
-    async fn apply_with_files(&self, effect: &Effect) -> Result<(), DriverError> {
-        let versions = match effect {
-            Effect::Install { transition, .. } | Effect::Commit { transition } => {
-                transition.old_version().map(|old| [old, &transition.to.version])
-            }
-            Effect::RollBack { transition, .. } => {
-                transition.old_version().map(|old| [&transition.to.version, old])
-            }
-            _ => None,
-        };
-        let Some(versions) = versions.filter(|[from, to]| from != to) else {
-            return self.apply(effect).await;
-        };
-        let carried = self.carry_over(versions).await;
-        // Only an installation can still be refused.
-        if matches!(effect, Effect::Install { .. }) {
-            carried?;
-        }
-        let done = self.apply(effect).await;
-        if let Err(error) = self.carry_over(versions).await {
-            tracing::warn!(app = %self.app, error = chain(&error), "cannot carry over the files that the app has created");
-        }
-        done
-    }
-
-    async fn carry_over(&self, [from, to]: [&ReleaseVersion; 2]) -> Result<(), DriverError> {
-        let release = async |version: &ReleaseVersion| {
-            Some((version.clone(), self.context.manifest(&self.in_catalog(version)?).await?))
-        };
-        match release(from).await.zip(release(to).await) {
-            Some(releases) => self.driver.store().await.carry_over(releases.into()).await,
-            // Without a manifest, the app's files cannot be told from those of its release.
-            None => Ok(()),
-        }
-    }
-
-    async fn apply(&self, effect: &Effect) -> Result<(), DriverError> {
+    pub(super) async fn apply(&self, effect: &Effect) -> Result<(), DriverError> {
         let driver = &self.driver;
         match effect {
             Effect::Install { transition, trial } => self.install(transition, trial).await,

@@ -5,6 +5,7 @@
 mod assets;
 pub mod checks;
 pub(crate) mod context;
+pub(crate) mod created_files;
 mod executor;
 mod global_names;
 pub mod ledger_file;

@@ -11,6 +11,7 @@ use relupd_host::settings::start::Environment;
 use relupd_otp::configuration::start_files::task_command;
 use relupd_proto::peer::v1::{DnsCommandQuestion, RawRunQuestion, RunAnswer, RunQuestion};
 use relupd_sys::clock::monotonic;
+use relupd_sys::failure::LogFailure as _;
 
 /// Commands of a start script that act on the running VM or start a second one. They would also leave epmd running.
 const NOT_ONE_OFF: &str = "console console_clean daemon daemon_iex downgrade foreground install pid reboot remote \
@@ -119,7 +120,9 @@ async fn refuse_shared_data(host: &HostContext, app: &App) -> Result<(), AnyErro
     let (name, Some(vm)) = (app.name(), host.app_vm(app.name())) else { return Ok(()) };
     let reported = app.instances.get(&host.node()).and_then(|own| own.data.as_ref()).filter(|_| app.running);
     let reported = reported.and_then(|data| data.files.iter().find(|file| file.kind.is_unlocked()).cloned());
-    if let Some(file) = vm.unlocked_file().await?.or(reported) {
+    // A command has to work beside a VM that is hung.
+    let found = vm.unlocked_file().await.ok_or_debug("cannot inspect the VM before a command").flatten();
+    if let Some(file) = found.or(reported) {
         bail!(
             "the app uses {file}, and a second VM that opened it would lose data";
             hint: "run the code in the app's own VM, with `relupctl console {name}` or `relupctl app rpc {name} EXPRESSION`"

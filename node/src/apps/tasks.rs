@@ -2,6 +2,7 @@
 
 use super::context::HostContext;
 use crate::agent::AgentContext as _;
+use crate::agent::created_files::carry_over;
 use relupd_core::agent::task::{TaskStep, Trace, is_wanted, next, order};
 use relupd_core::driver::DriverError;
 use relupd_core::driver::{Method, Transition};
@@ -180,6 +181,10 @@ impl TaskWorker {
                     .report(Printed::default(), Some(TaskEnd::Failed { reason: reason.line() }))
                     .await;
             }
+        }
+        // A task would otherwise create an empty database in the place of one that the app has in its release.
+        if let Some((from, driver)) = rollout.from_of(self.host.node()).zip(self.host.open.get(&self.app)) {
+            carry_over(&*self.host, &driver, &self.app, [&from.version, version]).await?;
         }
         let task = tasks.prepare(self.id, command, settings).await?;
         let (path, note) = (self.note(), self.id.to_string());

@@ -81,7 +81,7 @@ respond(_Behaviour, <<"/orders">>, _Headers, Body) ->
     {200, "ordered"};
 respond(_Behaviour, <<"/open-database">>, _Headers, _Body) ->
     Caller = self(),
-    spawn(fun() -> Caller ! file:open(path("stock.db"), [write]), timer:sleep(infinity) end),
+    spawn(fun() -> Caller ! file:open("stock.db", [write]), timer:sleep(infinity) end),
     receive {ok, _File} -> {200, "open"} end;
 respond(_Behaviour, <<"/patch">>, _Headers, _Body) ->
     {module, ?MODULE} = code:load_abs(path(?MODULE_STRING)),

@@ -255,6 +255,12 @@ impl Stopwatch {
                 self.stalled.insert(*node, Duration::ZERO);
             }
         }
+        // An instance that is stopped for a task can start only once that has ended.
+        if let Some(run) =
+            rollout.tasks.last().filter(|run| rollout.task_mode.is_offline && run.end.is_none())
+        {
+            self.stalled.insert(run.node, Duration::ZERO);
+        }
         // The waits that follow a promotion start with it, however long the operator has taken.
         if awaits_promotion(rollout) && rollout.watches_peers {
             for (node, progress) in rollout.canary_nodes() {

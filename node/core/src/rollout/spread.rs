@@ -6,7 +6,6 @@ use crate::ids::NodeId;
 use crate::spec::DriverKind;
 use crate::state::rollout::NodeProgress;
 use crate::state::rollout::purpose::Purpose;
-use crate::storage::DataKind;
 use std::time::Duration;
 
 /// A host reports within a second of a start. This only matters if the bake is shorter, or the inspection fails.
@@ -29,12 +28,9 @@ pub(super) fn first_installation(
         return FirstInstallation::Proceeds;
     }
     let policy = app.data_policy();
-    // Mnesia looks local until a second node has joined it.
-    let may_replicate = app.current.is_none()
-        && policy.storage.local_file().is_some_and(|file| file.kind == DataKind::Mnesia);
     let has_other_holder =
         app.instances.iter().any(|(other, instance)| *other != node && instance.has_data());
-    if policy.is_pinned && has_other_holder && !may_replicate {
+    if policy.is_pinned && has_other_holder {
         return FirstInstallation::LacksData;
     }
     let is_unreported = |(other, progress): (NodeId, &NodeProgress)| {

@@ -60,7 +60,14 @@ impl App {
     pub fn is_stopped_for_task(&self, rollout: Option<&Rollout>, node: NodeId) -> bool {
         let is_between_tasks = rollout.is_some_and(|rollout| {
             let is_last = rollout.tasks.last().is_some_and(|run| run.node == node);
-            rollout.phase == Phase::Preparing && rollout.task_mode.is_offline && is_last
+            let is_next = || rollout.next_task().and_then(|next| next.node).is_none_or(|next| next == node);
+            // The app does not stay down while the rollout waits for an operator.
+            let goes_on = || rollout.paused.is_none() && !rollout.has_open_task();
+            rollout.phase == Phase::Preparing
+                && rollout.task_mode.is_offline
+                && is_last
+                && is_next()
+                && goes_on()
         });
         is_between_tasks || self.task.as_ref().is_some_and(|order| order.is_offline && order.node == node)
     }
@@ -134,6 +141,9 @@ fn order(view: &View<'_>, task: &Task, host: Option<NodeId>, assessment: &mut As
             false => Waiting::EarlierTask { node, rollout: earlier.rollout },
         });
     }
+    if let Some(waiting) = wait_for_earlier_host(view, host) {
+        return assessment.wait(waiting);
+    }
     let prepared = view.in_order().into_iter().filter(|(node, progress)| {
         matches!(progress.step, Step::Prepared { .. }) && host.is_none_or(|host| host == *node)
     });
@@ -146,6 +156,17 @@ fn order(view: &View<'_>, task: &Task, host: Option<NodeId>, assessment: &mut As
     }
 }
 
+/// Keeps tasks from stopping an instance while the one that they stopped before is still starting. The old version may
+/// never become healthy with migrated data, so the wait has a deadline.
+fn wait_for_earlier_host(view: &View<'_>, host: Option<NodeId>) -> Option<Waiting> {
+    let rollout = view.rollout;
+    let node = rollout.tasks.last()?.node;
+    let is_restarting = rollout.task_mode.is_offline && host? != node && rollout.from_of(node).is_some();
+    let (waited, deadline) = (view.stalled_for(node), rollout.spec.health.start_grace);
+    (is_restarting && waited < deadline && !view.healthy_nodes().contains(&node))
+        .then_some(Waiting::Recovery { node, waited, deadline })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -153,7 +174,7 @@ mod tests {
     use crate::rollout::reconciler::{Review, Timers};
     use crate::samples::{cluster_with, node, rollout};
     use crate::spec::Programs;
-    use crate::state::rollout::Phase;
+    use crate::state::app::data::TaskMode;
     use crate::state::rollout::task::{Output, TaskOrder};
     use jiff::Timestamp;
     use std::collections::BTreeMap;
@@ -219,6 +240,29 @@ mod tests {
         assert_eq!(ask(vec![run("a", Some(TaskEnd::Done))]), (ordered("b", 1), vec![]));
         let (decisions, _) = ask(vec![run("a", Some(TaskEnd::Done)), run("b", Some(TaskEnd::Done))]);
         assert_eq!(decisions.first(), Some(&Decision::BeginRolling));
+    }
+
+    #[test]
+    fn an_instance_that_was_stopped_for_its_tasks_is_back_before_the_next_is_stopped() {
+        let prepared = || Step::Prepared { checks: vec![] };
+        let mut preparing = rollout(Phase::Preparing, [prepared(), prepared()]);
+        let task = Task { name: "a".to_owned(), run: vec!["bin/x".to_owned()], if_unknown: IfUnknown::Ask };
+        preparing.spec.programs = Box::new(Programs { tasks: vec![task], ..Programs::default() });
+        Arc::make_mut(&mut preparing.plan).runs_tasks = true;
+        preparing.task_mode = TaskMode { is_per_host: true, is_offline: true };
+        preparing.tasks = vec![TaskRun { node: node(2), ..run("a", Some(TaskEnd::Done)) }];
+        let mut state = cluster_with(preparing.clone());
+        for (is_back, expected) in [(false, vec![]), (true, ordered("a", 1))] {
+            let app = state.apps.values_mut().next().expect("an app");
+            assert!(!app.is_stopped_for_task(Some(&preparing), node(2)));
+            for (id, instance) in &mut app.instances {
+                Arc::make_mut(instance).healthy = Some(is_back || *id != node(2));
+            }
+            let mut timers = Timers::default();
+            timers.advance(&state, crate::clock::Monotonic::default());
+            let review = Review::of(&state, &BTreeMap::new(), &timers);
+            assert_eq!(Vec::from_iter(review.decisions.into_iter().flat_map(|(_, due)| due)), expected);
+        }
     }
 
     #[test]

@@ -93,7 +93,7 @@ pub enum DistributionReason {
     /// The spec or the release gives the VM a name that other hosts can reach.
     OwnSettings,
     PlainPeers,
-    MnesiaName,
+    NamedData,
     /// The app runs with it, and nothing calls for a change.
     Unchanged,
 }

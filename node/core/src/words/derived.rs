@@ -130,7 +130,7 @@ const fn of_distribution(reason: DistributionReason) -> &'static str {
         DistributionReason::LacksSsl => "the release lacks ssl, which relupd needs to connect its VMs",
         DistributionReason::OwnSettings => "the app sets up its own distribution",
         DistributionReason::PlainPeers => "its VMs are connected by their own distribution",
-        DistributionReason::MnesiaName => "Mnesia's schema belongs to the node's name",
+        DistributionReason::NamedData => "the app's data belongs to the node's name",
         DistributionReason::Unchanged => "the app already runs with it",
     }
 }

@@ -130,9 +130,9 @@ pub trait ReleaseStore: Send + Sync {
         Ok(())
     }
 
-    /// Gives the second release the files that the app has created in the first.
-    async fn carry_over(&self, _: [(ReleaseVersion, Arc<Manifest>); 2]) -> Result<(), DriverError> {
-        Ok(())
+    /// Gives the second release the files that the app has created in the first. Returns whether there are any.
+    async fn carry_over(&self, _: [(ReleaseVersion, Arc<Manifest>); 2]) -> Result<bool, DriverError> {
+        Ok(false)
     }
 
     /// Removes releases that were placed for plans and are no longer needed. Returns whether any remain.

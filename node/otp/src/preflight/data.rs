@@ -253,6 +253,9 @@ fn kept_name(running: Option<String>, files: OpenFiles<'_>, next: &Identity) -> 
     };
     let change = format!("the node name changes from {name} to {}", next.name);
     let remedy = "keep the old name (with TLS, set `name` in [distribution]), or migrate any data and set `node-name = \"warn\"` in [upgrade.checks]";
+    if let Some(directory) = listed(files.unwrap_or_default(), DataKind::Raft) {
+        return failed(format!("{change}, but Ra's data in {directory} belongs to the old name"), remedy);
+    }
     let directory = listed(files.unwrap_or_default(), DataKind::Mnesia)
         .or_else(|| next.schemas.contains(&name).then(|| format!("Mnesia.{name}")));
     match (directory, files) {

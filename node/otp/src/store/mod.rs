@@ -167,7 +167,7 @@ impl ReleaseStore for Placer {
         self.place(release).await
     }
 
-    async fn carry_over(&self, releases: [(ReleaseVersion, Arc<Manifest>); 2]) -> Result<()> {
+    async fn carry_over(&self, releases: [(ReleaseVersion, Arc<Manifest>); 2]) -> Result<bool> {
         let layout = self.root.layout.clone();
         blocking("carry over the files that the app has created", move || {
             crate::root::created::carry_over(

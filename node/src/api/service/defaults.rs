@@ -1,7 +1,7 @@
 //! Completes the specs that callers bring with the values that relupd derives, and generates a first signing key.
 
 use crate::api::context::ApiContext;
-use crate::api::error::{internal, refused};
+use crate::api::error::{internal, refused, unavailable};
 use crate::cluster::{Sealed, SecretKeeper};
 use relupd_core::checks::cookie;
 use relupd_core::format::Format;
@@ -27,7 +27,7 @@ pub(super) async fn complete(
 ) -> Result<AppSpec, Status> {
     let app = state.apps.get(&written.name);
     let traits = match release_for(state, written, version) {
-        Some(record) if written.driver == DriverKind::Erlang => traits_of(context, record).await?,
+        Some(record) if written.driver == DriverKind::Erlang => traits_of(context, record, app).await?,
         Some(_) | None => ReleaseTraits::default(),
     };
     let mut spec = written.with_defaults(&traits, app.and_then(App::running_distribution).as_ref());
@@ -60,31 +60,47 @@ fn release_for<'s>(
     }
 }
 
-async fn traits_of(context: &ApiContext, record: &ReleaseRecord) -> Result<ReleaseTraits, Status> {
-    // If no host has the files, as after a restore, the plan says so, and a deploy of them derives the values again.
-    let texts = context.member()?.releases.start_texts(&record.id).await;
-    Ok(ReleaseTraits::new(|name| record.library(name).is_some(), &texts.unwrap_or_default()))
+async fn traits_of(
+    context: &ApiContext,
+    record: &ReleaseRecord,
+    app: Option<&App>,
+) -> Result<ReleaseTraits, Status> {
+    let has_library = |name: &str| record.library(name).is_some();
+    match (context.member()?.releases.start_texts(&record.id).await, app) {
+        (Some(texts), _) => Ok(ReleaseTraits::new(has_library, &texts)),
+        // No host may have the files, as after a restore. The app's distribution then stays as it is.
+        (None, Some(app)) => Ok(ReleaseTraits::like(has_library, &app.spec)),
+        (None, None) => Err(unavailable(message!(
+            "cannot read release {} from any host", record.id.version;
+            hint: "check the hosts with `relupctl status`, or deploy the release again"
+        ))),
+    }
 }
 
 fn refuse_new_defaults(state: &ClusterState, spec: &AppSpec) -> Result<(), Status> {
     let applied = state.apps.get(&spec.name).map(|app| &app.spec);
     let mut keys = spec.defaults_relied_on(applied);
-    let (used, mentioned) = (applied.map(AppSpec::used_secrets), spec.required_secrets());
-    let secrets = state.secret_versions(&spec.name).into_keys();
-    let is_lost = |name: &String| {
-        !mentioned.contains(name.as_str())
-            && !spec.environment.contains_key(name)
-            && used.as_ref().is_none_or(|used| used.contains_key(name.as_str()))
+    let mentioned = spec.required_secrets();
+    let had_variable = |name: &str| {
+        applied.is_none_or(|applied| applied.environment.get(name) == Some(&format!("{{{{secret.{name}}}}}")))
     };
-    keys.extend(secrets.filter(is_lost).map(|name| format!("environment.{name}")));
+    let is_lost = |name: &String| {
+        !mentioned.contains(name.as_str()) && !spec.environment.contains_key(name) && had_variable(name)
+    };
+    let lost = Vec::from_iter(state.secret_versions(&spec.name).into_keys().filter(is_lost));
+    keys.extend(lost.iter().map(|name| format!("environment.{name}")));
     if keys.is_empty() {
         return Ok(());
     }
-    Err(refused(message!(
+    let refusal = message!(
         "the spec relies on defaults that require format {}, but the cluster uses format {}", Format::OF_0_7, state.format;
         hint: "upgrade relupd on every node, then run `relupctl cluster raise-format`; until then, set in the spec: `{}`",
         keys.join("`, `")
-    )))
+    );
+    Err(refused(match lost.is_empty() {
+        true => refusal,
+        false => refusal.with_hint("to drop a secret's variable, first make it empty, and remove the secret"),
+    }))
 }
 
 /// The mode `both` is exempt, because it is the way to TLS.

@@ -230,7 +230,9 @@ impl v1::plan_service_server::PlanService for PlanApi {
         queries::await_variables(&self.0, &app).await;
         let mut state = self.0.fresh_state().await?;
         let (proposal, unheeded) = Box::pin(self.proposal(&state, &request, &actor, is_admin)).await?;
-        if let Some(Proposal { spec, .. }) = proposal.as_deref()
+        let applied =
+            state.apps.get(&app).filter(|_| request.goal() != v1::PlanGoal::Adopt).map(|app| &app.spec);
+        if let Some(spec) = proposal.as_deref().map(|proposal| &proposal.spec).or(applied)
             && Box::pin(defaults::generate_signing_key(&self.0, &state, spec, &actor)).await?
         {
             state = self.0.fresh_state().await?;
@@ -244,7 +246,8 @@ impl v1::plan_service_server::PlanService for PlanApi {
             response.lost_entries = risks::lost_entries(&state, spec, &actor);
         }
         let (before, state) = (Arc::clone(&state), self.supposing(state, proposal.as_deref())?);
-        if let Some(planned) = state.apps.get(&app).filter(|_| proposal.is_some()) {
+        if let Some(planned) = state.apps.get(&app).filter(|app| proposal.is_some() || app.current.is_none())
+        {
             let applied =
                 before.apps.get(&app).map(|app| view::settings::changed_keys(&app.spec, &planned.spec));
             response.changed_keys = applied.unwrap_or_default();

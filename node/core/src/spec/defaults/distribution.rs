@@ -13,10 +13,22 @@ pub const BIND_VARIABLE: &str = "RELUPD_DISTRIBUTION_ADDRESS";
 pub struct RunningDistribution {
     pub mode: DistributionMode,
     pub has_plain_peers: bool,
-    /// Its schema belongs to the node's name.
-    pub has_mnesia: bool,
+    /// Mnesia's schema and the members of Ra belong to the node's name.
+    pub has_named_data: bool,
     /// False if either fact may be true although nobody has reported it.
     pub is_inspected: bool,
+}
+
+impl ReleaseTraits {
+    /// For a release whose start files cannot be read: assumes those that `applied` was derived from.
+    pub fn like(has_library: impl Fn(&str) -> bool, applied: &AppSpec) -> Self {
+        let reason = applied.derived.as_ref().and_then(|derived| derived.distribution);
+        Self {
+            names_vm: applied.derives_variable(BIND_VARIABLE),
+            names_host: reason == Some(DistributionReason::OwnSettings),
+            ..Self::new(has_library, &[])
+        }
+    }
 }
 
 impl AppSpec {
@@ -56,7 +68,7 @@ impl AppSpec {
             Tls => (Tls, if has_ssl { DistributionReason::HasSsl } else { DistributionReason::Unchanged }),
             mode if running.has_plain_peers => (mode, DistributionReason::PlainPeers),
             Both => (Tls, DistributionReason::HasSsl),
-            mode if running.has_mnesia => (mode, DistributionReason::MnesiaName),
+            mode if running.has_named_data => (mode, DistributionReason::NamedData),
             Release if has_own_settings || release.names_host => (Release, DistributionReason::OwnSettings),
             mode if !running.is_inspected => (mode, DistributionReason::Unchanged),
             Release | Off if needs_peers => closed,

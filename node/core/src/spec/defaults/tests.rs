@@ -87,7 +87,7 @@ fn distribution_is_closed_unless_that_would_split_a_cluster_or_rename_a_database
         ("", phoenix(), Some(idle), Release),
         ("", release(&[], stock), Some(idle), Off),
         (WEB, phoenix(), Some(RunningDistribution { has_plain_peers: true, ..idle }), Release),
-        (WEB, phoenix(), Some(RunningDistribution { has_mnesia: true, mode: Off, ..idle }), Off),
+        (WEB, phoenix(), Some(RunningDistribution { has_named_data: true, mode: Off, ..idle }), Off),
         (WEB, phoenix(), Some(RunningDistribution::default()), Release),
         ("", phoenix(), Some(RunningDistribution { mode: Tls, ..idle }), Tls),
     ];

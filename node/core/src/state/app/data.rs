@@ -210,7 +210,9 @@ impl App {
         (!installed.is_empty()).then(|| RunningDistribution {
             mode: deployed.map(|spec| spec.distribution.mode).unwrap_or_default(),
             has_plain_peers: reports().any(|report| report.has_plain_peers),
-            has_mnesia: reports().flat_map(|report| &report.files).any(|file| file.kind == DataKind::Mnesia),
+            has_named_data: reports()
+                .flat_map(|report| &report.files)
+                .any(|file| matches!(file.kind, DataKind::Mnesia | DataKind::Raft)),
             is_inspected: reports().next().is_some(),
         })
     }
