@@ -89,6 +89,8 @@ impl Choir {
     pub async fn apply_with(&self, distribution: &str, upgrade: &str) -> anyhow::Result<()> {
         let (app, head, port) = (self.app, &self.head, self.nodes[0].port());
         let path = self.directory.join(format!("{app}.toml"));
+        // Without a mode, the tests mean the release's own distribution.
+        let mode = if distribution.contains("mode") { "" } else { "mode = \"release\"\n" };
         let quick = "[health]\ninterval = \"200ms\"\n[upgrade]\nbake = \"500ms\"";
         let port = match self.slots {
             None => format!("PORT = \"{port}\""),
@@ -96,7 +98,9 @@ impl Choir {
         };
         std::fs::write(
             &path,
-            format!("name = \"{app}\"\n{head}\n{port}\n{quick}\n{upgrade}\n[distribution]\n{distribution}"),
+            format!(
+                "name = \"{app}\"\n{head}\n{port}\n{quick}\n{upgrade}\n[distribution]\n{mode}{distribution}"
+            ),
         )?;
         self.ctl.run(&["app", "apply", &path.to_string_lossy()]).await.map(drop)
     }

@@ -4,6 +4,7 @@
 use crate::hosts::rig::host::ContainerHost;
 use crate::{http, wait};
 use anyhow::{Context as _, ensure};
+use relupd_core::spec::BIND_VARIABLE;
 use relupd_otp::launcher::proc::StartedVm;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -27,7 +28,7 @@ pub(super) async fn observe_vm(host: &ContainerHost, unit: &str, tree: &str) -> 
     let read = |path: &str| std::fs::read(host.path(path).map_err(std::io::Error::other)?);
     let mut seen = StartedVm::look(read, pid, Path::new(tree))
         .with_context(|| format!("cannot observe the VM of {unit}"))?;
-    seen.environment.retain(|name, _| !OF_SYSTEMD.contains(&name.as_str()));
+    seen.environment.retain(|name, _| !OF_SYSTEMD.contains(&name.as_str()) && name != BIND_VARIABLE);
     Ok(seen)
 }
 

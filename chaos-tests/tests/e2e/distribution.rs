@@ -34,10 +34,8 @@ async fn erlang_nodes_stay_one_cluster_through_rollouts_and_renewals_and_reject_
     let (port, epmd) = (test.cluster.another_app_port().unwrap(), test.cluster.another_app_port().unwrap());
     let mut choir = Choir::on(&test.cluster, "choir", &format!("ERL_EPMD_PORT = \"{epmd}\"")).unwrap();
     choir.prepare(&choirs(None).await.unwrap(), "").await.unwrap();
-    let warned = async || {
-        Ok(choir.ctl.run(&["plan", "choir", "1.0.0"]).await?.stdout.contains("without TLS").then_some(()))
-    };
-    wait::until("the plan warns of the release's own distribution", PATIENCE, warned).await.unwrap();
+    let planned = choir.ctl.run(&["plan", "choir", "1.0.0"]).await.unwrap().stderr;
+    assert_says(&planned, &["distribution must not listen on all addresses"]);
 
     let tls = format!("mode = \"tls\"\nport = {port}\n");
     choir.apply(&format!("{tls}certificate_lifetime = \"40s\"")).await.unwrap();

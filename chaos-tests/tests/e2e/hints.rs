@@ -255,7 +255,8 @@ async fn change_settings(test: &TestCluster, user: &User) {
 
     // A result, unlike an error, is on stdout. Its command must reach the same cluster too.
     let socket = format!("--socket {}/./relupd.sock", test.cluster.members()[0].run_dir().display());
-    let applied = user.runs(&format!("{socket} app apply {}", spec(test, APP, ""))).await;
+    let applied =
+        user.runs(&format!("{socket} app apply {}", spec(test, APP, "environment.KEY = 'other'"))).await;
     user.runs(&command(&applied, &format!("{socket} plan"))).await;
 
     let refusal = user.is_refused(&command(&planned, "rollout start"), "is stale").await;

@@ -37,7 +37,9 @@ async fn relative_paths_follow_the_running_release_and_data_stays() {
         .shell("mkdir config; echo 'import Config; File.read!(\"doc/help\")' >config/runtime.exs")
         .await
         .unwrap();
-    let spec = format!("name = 'hello'\nproxy.ports = {ports:?}\n{rest}\nupgrade.restart = 'overlap'{QUICK}");
+    let spec = format!(
+        "name = 'hello'\nproxy.ports = {ports:?}\n{rest}\nupgrade = {{ restart = 'overlap', stateful = 'hot' }}{QUICK}"
+    );
     checkout.write(SPEC, &spec).unwrap();
     at_start(&checkout, r#""c" <> _ = File.read!("conf/site"); File.write!("conf/boots", "x", [:append])"#);
     let ship = async |site: &str, help: &str| {
@@ -96,7 +98,7 @@ async fn init_goes_on_without_what_a_mix_project_cannot_evaluate() {
         .await
         .unwrap();
     assert!(!checkout.expect(0, "init").await.unwrap().contains("could not evaluate"));
-    checkout.shell("grep '^mode = \"tls\"' relupd.app.toml; rm relupd.app.toml").await.unwrap();
+    checkout.shell("rm relupd.app.toml").await.unwrap();
 
     checkout.edit("config/config.exs", "[:ssl]", "System.fetch_env!(\"USES\")").unwrap();
     says(&checkout, 0, "init", &["init could not evaluate config/config.exs", "USES"]).await;

@@ -17,7 +17,9 @@ fn recording<'s>(
     command: &str,
 ) -> &'s RecordedUpgrade {
     let upgrade = suite.upgrades.get(name).filter(|upgrade| upgrade.definition == definition);
-    upgrade.unwrap_or_else(|| panic!("{name} is new or was edited; run `make {command} UPDATE_RECORDINGS=1`"))
+    upgrade.unwrap_or_else(|| {
+        panic!("{name} is new or was edited; run `UPDATE_RECORDINGS=1 ./target/debug/chaos {command}`")
+    })
 }
 
 /// `upgrade` holds the lines of the spec's `[upgrade]`.
@@ -54,7 +56,7 @@ fn verdicts_on_changes(language: &str) -> String {
     let (suite, mut text) = (RecordedSuite::load(language).unwrap(), String::new());
     for change in Change::all(&[]).unwrap().iter().filter(|change| change.language == language) {
         for (index, step) in change.steps.iter().enumerate() {
-            let (name, command) = (change.step_name(index), format!("changes CHANGES={}", change.name));
+            let (name, command) = (change.step_name(index), format!("changes {}", change.name));
             let recorded = recording(&suite, &name, change.definition(index), &command);
             let relup = recorded.derived(&mut |entry| suite.read(entry)).unwrap();
             let [before_upgrade, before_rollback] = recorded.inspections.each_ref().map(Option::as_ref);
@@ -116,7 +118,7 @@ fn every_shipped_relup_of_the_zoo_keeps_its_verdict() {
         ZooRelease::all(&[]).unwrap().iter().filter(|release| release.way != ExpectedMethod::Refused)
     {
         let name = &release.name;
-        let recorded = recording(&suite, name, release.definition(), &format!("zoo RELEASES={name}"));
+        let recorded = recording(&suite, name, release.definition(), &format!("zoo {name}"));
         let changes = recorded.shipped(&mut |entry| suite.read(entry)).unwrap();
         let needs_vm = changes.as_ref().is_some_and(|changes| !changes.shapes.is_empty());
         assert!(!needs_vm || recorded.inspections[0].is_some(), "{name} was recorded without its VM");

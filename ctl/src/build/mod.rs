@@ -71,7 +71,7 @@ pub(crate) async fn run(
     if machine.is_none() {
         offer.ignored_files =
             ignored::files(&directory, &output, &offer.manifest, only_one.metadata()?.modified()?);
-        offer.ignored_files.retain(|file| !build.ships.iter().any(|listed| file.starts_with(listed)));
+        offer.ignored_files.retain(|file| !build.ships(file));
     }
     // The builder's toolchain was checked before the build.
     if machine.is_none_or(|machine| machine.as_builder.is_none()) {

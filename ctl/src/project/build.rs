@@ -23,6 +23,11 @@ pub(crate) struct Build {
     pub(crate) ships: Vec<String>,
 }
 
+/// A line of `.gitignore` may begin with a slash, and a shell's path with a dot.
+fn within_project(path: &str) -> &str {
+    path.trim_start_matches("./").trim_start_matches('/')
+}
+
 impl Build {
     pub(super) fn of(section: Value) -> anyhow::Result<Self> {
         let build: Self =
@@ -64,7 +69,19 @@ impl Build {
             "secrets: expected the names of environment variables, other than relupctl's own";
             hint: "list only the names, and export the values before you deploy"
         );
+        for path in &build.ships {
+            ensure!(
+                !within_project(path).is_empty() && !path.contains(['*', '?', '\\']),
+                "ships: {path:?} is not the path of a file or a directory";
+                hint: "write it without wildcards, as in `ships = [\"priv/geoip\"]`"
+            );
+        }
         Ok(build)
+    }
+
+    /// Whether `ships` has this path, which is relative to the project, or a directory above it.
+    pub(crate) fn ships(&self, file: &std::path::Path) -> bool {
+        self.ships.iter().any(|listed| file.starts_with(within_project(listed)))
     }
 
     pub(crate) fn check_for_another_machine(&self) -> anyhow::Result<()> {

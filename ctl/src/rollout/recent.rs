@@ -45,17 +45,21 @@ impl Recent {
 
     /// An instance that a rollback has restarted needs a moment to pass its health checks. Without waiting for that, a
     /// rollback that worked would seem to have left the app down.
-    pub(crate) async fn after(session: &Session, app: &str, nodes: &[v1::NodeProgress]) -> Option<Self> {
+    pub(crate) async fn after(session: &Session, app: &str, rollout: &v1::Rollout) -> Option<Self> {
         let deadline = tokio::time::sleep(RECOVERY);
         tokio::pin!(deadline);
-        let was_rolled_back = |instance: &&v1::Instance| {
-            let node = nodes.iter().find(|node| node.node_name == instance.node_name);
-            node.is_some_and(|node| node.step() == v1::NodeStep::Reverted && !node.from.is_empty())
+        let was_restarted = |instance: &&v1::Instance| {
+            let node = rollout.nodes.iter().find(|node| node.node_name == instance.node_name);
+            // A task may have stopped it.
+            let ran_task = rollout.tasks.iter().any(|task| task.node_name == instance.node_name);
+            node.is_some_and(|node| {
+                (node.step() == v1::NodeStep::Reverted || ran_task) && !node.from.is_empty()
+            })
         };
         loop {
             let recent = Self::read(session, app).await?;
-            let mut rolled_back = recent.app.instances.iter().filter(was_rolled_back);
-            if rolled_back.all(|instance| instance.health() == v1::Health::Healthy) {
+            let mut restarted = recent.app.instances.iter().filter(was_restarted);
+            if restarted.all(|instance| instance.health() == v1::Health::Healthy) {
                 return Some(recent);
             }
             tokio::select! {

@@ -209,10 +209,12 @@ pub(crate) fn restored_spec_text(rollout: &v1::Rollout) -> Option<String> {
     }
 }
 
-/// The nodes that a completed rollout did not change.
+/// The nodes that a completed rollout did not change, and that have to catch up.
 fn left_behind_text(rollout: &v1::Rollout) -> Option<String> {
     rollout.summary.as_ref().filter(|summary| summary.phase() == v1::Phase::Completed)?;
-    let skipped = rollout.nodes.iter().filter(|node| node.step() == v1::NodeStep::Skipped);
+    let skipped = rollout.nodes.iter().filter(|node| {
+        node.step() == v1::NodeStep::Skipped && node.detail != relupd_core::words::WITHOUT_DATA
+    });
     let names = Vec::from_iter(skipped.map(|node| node.node_name.as_str())).join(", ");
     (!names.is_empty()).then(|| {
         format!(

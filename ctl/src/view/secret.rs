@@ -23,7 +23,9 @@ pub(crate) fn apply_hint(app: &str, is_own: bool) -> String {
 
 pub(crate) fn hint(secret: &v1::Secret, app: &str, is_own: bool) -> String {
     let name = &secret.name;
-    if secret.variables.is_empty() {
+    if secret.variables.is_empty() && secret.passed {
+        "not used yet; the app gets it with its first deploy".to_owned()
+    } else if secret.variables.is_empty() {
         format!("not used yet; it takes effect once a spec with `{{{{secret.{name}}}}}` is deployed")
     } else if secret.runs == secret.version && is_site_password(secret) {
         "every proxy of the site now requires this password".to_owned()

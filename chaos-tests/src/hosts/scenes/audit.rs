@@ -69,10 +69,12 @@ async fn plant_by_hand(choir: &Choir, host: &ContainerHost) -> anyhow::Result<u6
     Ok(found)
 }
 
-/// What rebar3's template does, and then the same on the public network alone.
+/// What rebar3's template would do without relupd, and then the same on the public network alone.
 async fn plant_by_release(mut choir: Choir, host: &ContainerHost) -> anyhow::Result<u64> {
+    choir.head += "\nERL_FLAGS = \"-kernel inet_dist_use_interface {0,0,0,0}\"";
     choir.apply("").await?;
     choir.roll(None).await?;
+    choir.ctl.run(&["app", "rpc", "choir", "erlang:set_cookie(node(), choir_cookie)."]).await?;
     let mut found = 0;
     for part in ["distribution listens on 0.0.0.0", "template-cookie", "cookie-in-arguments", "0.0.0.0:4369"]
     {
@@ -85,8 +87,7 @@ async fn plant_by_release(mut choir: Choir, host: &ContainerHost) -> anyhow::Res
         "exposure does not refuse: {plan:?}"
     );
     let public = host.public_address().to_string();
-    choir.head +=
-        &format!("\nERL_FLAGS = \"-kernel inet_dist_use_interface {{{}}}\"", public.replace('.', ","));
+    choir.head = choir.head.replace("0,0,0,0", &public.replace('.', ","));
     choir.apply("").await?;
     choir.roll(None).await?;
     Ok(found + expect(&choir, &format!("distribution listens on {public}")).await?)

@@ -242,19 +242,20 @@ async fn disks_of_0_3_0_keep_a_freeze_a_derived_relup_and_undelivered_events() {
     let plan = ctl.plan("hello", "1.0.0+g24562ce").await.unwrap();
     assert_says(&ctl.expect_refusal(&["rollout", "start", &plan.id]).await.unwrap(), &["is frozen: sale"]);
 
-    expect_json_to_reapply(&ctl, "shop").await;
+    // The first spec after the raise gets the remaining defaults.
+    expect_json_to_reapply(&ctl, "shop", "\nhealth.restart_stuck: takes effect immediately").await;
     let applied = ctl.run(&["app", "apply", &format!("{FOLDER}/three/shop.toml")]).await.unwrap().stdout;
     assert_says(&applied, &["already_unhealthy", "unreachable", "old_code", "http_5xx", "latency"]);
-    expect_json_to_reapply(&ctl, "shop").await;
+    expect_json_to_reapply(&ctl, "shop", "").await;
 }
 
-/// Applying the `spec` of the app's JSON must change nothing.
-async fn expect_json_to_reapply(ctl: &Ctl, app: &str) {
+/// Applying the `spec` of the app's JSON must report only these `changes`.
+async fn expect_json_to_reapply(ctl: &Ctl, app: &str, changes: &str) {
     let shown: Value = ctl.json(&["app", "show", app]).await.unwrap();
     let file = format!("{FOLDER}/shown.toml");
     fs::write(&file, shown["spec"].as_str().unwrap()).unwrap();
     let applied = ctl.run(&["app", "apply", &file]).await.unwrap().stdout;
-    assert_eq!(applied.trim(), format!("spec applied to app {app} (3 nodes)"));
+    assert_eq!(applied.trim(), format!("spec applied to app {app} (3 nodes){changes}"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

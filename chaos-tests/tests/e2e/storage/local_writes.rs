@@ -61,8 +61,9 @@ async fn loses_no_write(store: &str, stops_for_tasks: bool) -> Ledger {
     ledger.checkout.edit("lib/release.ex", "migration-1", "migration-2").unwrap();
     let migrated = ledger.deploy().await;
     assert_eq!(migrated.contains("with the app stopped"), stops_for_tasks, "{migrated}");
-    let one_off = ledger.checkout.expect(i32::from(stops_for_tasks), "run eval :ok").await.unwrap();
-    assert_eq!(one_off.contains("relupctl console"), stops_for_tasks, "{one_off}");
+    let is_refused = ["dets", "mnesia"].contains(&store);
+    let one_off = ledger.checkout.expect(i32::from(is_refused), "run eval :ok").await.unwrap();
+    assert_eq!(one_off.contains("relupctl console"), is_refused, "{one_off}");
     ledger.run("rollback --yes").await;
 
     ledger.join_other_hosts().await;
@@ -73,8 +74,7 @@ async fn loses_no_write(store: &str, stops_for_tasks: bool) -> Ledger {
     writer.stop.send_replace(true);
     let mut expected = writer.acknowledged.await.unwrap();
     expected.extend(["first", "through-1", "through-2"].map(str::to_owned));
-    expected
-        .extend(["migration-1", "migration-2"].into_iter().filter(|_| store != "file").map(str::to_owned));
+    expected.extend(["migration-1", "migration-2"].map(str::to_owned));
 
     let mut lost = BTreeSet::new();
     for host in 0..3 {
@@ -95,7 +95,7 @@ async fn loses_no_write(store: &str, stops_for_tasks: bool) -> Ledger {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_plain_file_loses_no_write() {
-    Box::pin(loses_no_write("file", false)).await;
+    Box::pin(loses_no_write("file", true)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,7 +120,7 @@ async fn dets_loses_no_write_and_starts_empty_on_one_other_host_only_on_request(
     wait::until("the status names the command", PATIENCE, names_command).await.unwrap();
     assert_says(
         &ctl.expect_refusal(&["node", "remove", "n1", "--yes"]).await.unwrap(),
-        &["only n1 has the data"],
+        &["only n1 has the data that ledger wrote"],
     );
 
     ctl.run(&["node", "remove", "n1", "--yes", "--force"]).await.unwrap();

@@ -99,7 +99,7 @@ impl Watch {
         }
         if exit != Exit::Done
             && let Some(summary) = &rollout.summary
-            && let Some(recent) = Recent::after(session, &summary.app, &rollout.nodes).await
+            && let Some(recent) = Recent::after(session, &summary.app, rollout).await
         {
             session.format.note(recent.serving());
         }

@@ -54,15 +54,28 @@ pub(super) fn splits_data(app: &App, plan: &Plan, next: &AppSpec) -> Option<Risk
     })
 }
 
+/// The risk of removing an app from hosts with data that no other host has.
+pub(super) fn leaves_data(state: &ClusterState, app: &App, plan: &Plan) -> Option<Risk> {
+    let holders = plan.leaving.iter().filter(|node| app.has_own_data_on(**node));
+    let names = Vec::from_iter(holders.filter_map(|node| Some(state.present(*node).ok()?.name.to_string())));
+    (!names.is_empty()).then(|| {
+        let what = message!(
+            "{} leaves its data behind on {}", app.name(), names.join(", ");
+            hint: "relupd moves no data, so copy the app's working directory first"
+        );
+        Risk::new(RiskKind::LocalData, what)
+    })
+}
+
 impl Risk {
-    /// The risk of removing the only host with the data of some apps.
+    /// The risk of removing a host with data that no other host has.
     #[must_use]
     pub fn loses_data(state: &ClusterState, node: &NodeRecord) -> Option<Self> {
-        let apps = state.apps.values().filter(|app| app.removal.is_none() && app.has_data_only_on(node.id));
+        let apps = state.apps.values().filter(|app| app.removal.is_none() && app.has_own_data_on(node.id));
         let names = Vec::from_iter(apps.map(|app| app.name().as_str())).join(", ");
         (!names.is_empty()).then(|| {
             let what = message!(
-                "only {} has the data of {names}, which will start empty on another host",
+                "only {} has the data that {names} wrote there, and an app without another host starts empty elsewhere",
                 node.name
             );
             Self::new(RiskKind::LocalData, what)

@@ -2,7 +2,7 @@
 
 use super::access::public_site;
 use super::authors::{is_same_person, lost_entries};
-use super::defaults::{joins_vms, removes_releases, splits_data};
+use super::defaults::{joins_vms, leaves_data, removes_releases, splits_data};
 use super::failed_release::failed_release;
 use super::kind::{Risk, RiskKind};
 use crate::format::FactOrText;
@@ -58,7 +58,9 @@ pub fn of_plan(state: &ClusterState, plan: &Plan, caller: &Actor, facts: PlanFac
             risks.extend(
                 app.into_iter().flat_map(|app| of_replacement(state, app, plan, &spec, caller, facts)),
             );
-            risks.extend(app.and_then(|app| splits_data(app, plan, &spec)));
+            risks.extend(
+                app.and_then(|app| splits_data(app, plan, &spec).or_else(|| leaves_data(state, app, plan))),
+            );
             let has_run = app.is_some_and(|app| app.committed.contains(&plan.to.version));
             if spec.programs.tasks.is_empty() && !spec.programs.needs_no_task && !has_run {
                 risks.extend(Risk::missing_task(facts.added_migrations));

@@ -72,6 +72,10 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
     }
     let keep = match root.is_word("keep", "all") {
         true => None,
+        false if root.has("keep") && !root.has_integer("keep") => {
+            root.refuse("keep", "expected a number of releases, or \"all\"");
+            None
+        }
         false => root.has("keep").then_some(root.integer("keep", 1..=MAX_KEEP, 1)),
     };
     let packages = packages(root);
@@ -273,6 +277,10 @@ fn restart_after(section: &mut Section<'_, '_>, policy: &HealthPolicy) -> Option
         return None;
     }
     let is_set = section.has("restart_after");
+    if is_set && !section.has_duration("restart_after") {
+        section.refuse("restart_after", "expected a duration such as \"60s\", or \"never\"");
+        return None;
+    }
     let restart_after = section.duration("restart_after", NOT_NEGATIVE, Duration::MAX);
     let shortest = policy.interval.saturating_mul(policy.unhealthy_after).max(10 * SECOND);
     if restart_after < shortest {

@@ -66,6 +66,14 @@ impl<'t, 'p> Section<'t, 'p> {
         self.rest.get(key).is_some_and(|entry| matches!(entry.value, DeValue::String(_)))
     }
 
+    /// Whether the key is set to text that starts like a duration.
+    pub fn has_duration(&self, key: &str) -> bool {
+        let is_numeric = |text: &str| text.trim_start().starts_with(|c: char| c.is_ascii_digit());
+        self.rest
+            .get(key)
+            .is_some_and(|entry| matches!(&entry.value, DeValue::String(text) if is_numeric(text)))
+    }
+
     /// Whether the key is set to this word, which stands in for a value of another type. If so, it counts as read.
     pub fn is_word(&mut self, key: &'static str, word: &str) -> bool {
         let is_it = self

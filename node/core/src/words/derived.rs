@@ -1,14 +1,18 @@
 //! Lists the values that relupd has chosen for an app, each with its reason.
 
 use crate::duration;
-use crate::spec::{AppSpec, BIND_VARIABLE, DerivedKey, DistributionReason, DriverKind, MinHealthy};
+use crate::spec::{BIND_VARIABLE, DataLayout, DerivedKey, DistributionReason, DriverKind, MinHealthy};
 use crate::state::app::App;
 use crate::state::app::data::{DataPolicy, TaskMode};
+use crate::state::secret::SecretOrigin;
 use crate::storage::Storage;
 
 /// What a cluster lacks in format 15.
 pub const AWAITING_RAISE: &str = "until the raise, apps get no safe defaults, no secret that their spec does not mention, and \
     no protection of their local data from tasks and new hosts";
+
+/// Why a first deploy has skipped a node.
+pub const WITHOUT_DATA: &str = "the app keeps its data on another host; to run it here too, set `nodes.data`";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DerivedValue {
@@ -28,7 +32,7 @@ pub fn derived_values(app: &App) -> Vec<DerivedValue> {
     let Some(derived) = &app.spec.derived else { return Vec::new() };
     let policy = app.data_policy();
     let keys = derived.keys.iter().filter_map(|key| of_key(app, &policy, *key));
-    let variables = derived.variables.iter().map(|name| of_variable(&app.spec, name));
+    let variables = derived.variables.iter().map(|name| of_variable(app, name));
     of_data(app, &policy).into_iter().chain(keys).chain(variables).collect()
 }
 
@@ -90,7 +94,13 @@ fn of_key(app: &App, policy: &DataPolicy, key: DerivedKey) -> Option<DerivedValu
         DerivedKey::Distribution => {
             (spec.distribution.mode.word().to_owned(), of_distribution(spec.derived.as_ref()?.distribution?))
         }
-        DerivedKey::Failover => (spec.proxy.as_ref().map(|_| app.has_failover().to_string())?, &of_storage),
+        DerivedKey::Failover => match spec.proxy.as_ref().map(|_| app.has_failover())? {
+            true => ("true".to_owned(), "a healthy host can serve the visitors of a failing one"),
+            false if spec.data == Some(DataLayout::PerHost) => {
+                ("false".to_owned(), "each host has its own data")
+            }
+            false => ("false".to_owned(), &of_storage),
+        },
         DerivedKey::HealthCheck => (
             spec.health.checks.first().map(|_| "GET / below 500".to_owned())?,
             "the spec has no health check",
@@ -102,7 +112,9 @@ fn of_key(app: &App, policy: &DataPolicy, key: DerivedKey) -> Option<DerivedValu
         DerivedKey::RestartAfter => {
             (duration::format(spec.restart_after?), "a hung instance does not recover")
         }
-        DerivedKey::RestartStuck => (app.restarts_stuck().to_string(), &of_storage),
+        DerivedKey::RestartStuck => {
+            (spec.restart_after.map(|_| app.restarts_stuck().to_string())?, &of_storage)
+        }
         DerivedKey::MinHealthy => match app.min_healthy() {
             Some(MinHealthy::Majority) => ("majority".to_owned(), "Raft stops working without one"),
             Some(MinHealthy::Count(count)) => (count.to_string(), &of_storage),
@@ -135,8 +147,13 @@ const fn of_distribution(reason: DistributionReason) -> &'static str {
     }
 }
 
-fn of_variable(spec: &AppSpec, name: &str) -> DerivedValue {
+fn of_variable(app: &App, name: &str) -> DerivedValue {
+    let (spec, secret) =
+        (&app.spec, app.secrets.get(name).and_then(|versions| versions.values().next_back()));
     let reason = match name {
+        _ if secret.is_some_and(|secret| secret.origin == SecretOrigin::Generated) => {
+            "relupd has generated it"
+        }
         _ if spec.passes_secret(name) => "a secret has this name",
         BIND_VARIABLE => "distribution must not listen on all addresses",
         "PORT" => "the app is behind the proxy",

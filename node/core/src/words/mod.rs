@@ -18,7 +18,7 @@ mod site;
 mod stale_state;
 
 pub use controls::{is_display_control, without_colours};
-pub use derived::{AWAITING_RAISE, DerivedValue, derived_changes, derived_values, task_mode};
+pub use derived::{AWAITING_RAISE, DerivedValue, WITHOUT_DATA, derived_changes, derived_values, task_mode};
 pub use event::{commit, event, late_crash, rotation_step, task_end};
 pub use failure::{actor, failure, old_instance, seen, torn};
 pub use finding::{crash_site, finding};

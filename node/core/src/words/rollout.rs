@@ -157,9 +157,7 @@ pub fn left_out(reason: &LeftOut) -> String {
         LeftOut::Unhealthy => "unhealthy before the rollout".to_owned(),
         LeftOut::HealthUnknown => "health unknown before the rollout".to_owned(),
         LeftOut::Removed => "removed from the cluster".to_owned(),
-        LeftOut::WithoutData => {
-            "the app keeps its data on another host; to run it here too, set `nodes.data`".to_owned()
-        }
+        LeftOut::WithoutData => super::WITHOUT_DATA.to_owned(),
         LeftOut::NotPrepared => {
             "it failed its checks or did not finish them; fix the cause, then run `relupctl node repair NODE`"
                 .to_owned()

@@ -5,6 +5,7 @@
 //! If the script cannot reach the VM, `relupctl` runs the command over the link instead.
 
 use super::arguments::{self, of_variable};
+use super::bind::is_hidden_from_own_host;
 use super::by_link;
 use super::erlexec::{PRIVATE, RESOLVER, SCRIPT_VARIABLES};
 use super::managed::{ADDRESS_FLAG, FLAG_VARIABLES};
@@ -148,6 +149,7 @@ impl RunningVm {
         ["-name", "-sname"].iter().any(|flag| self.argument(flag).is_some())
             && self.argument(ADDRESS_FLAG).is_none()
             && self.argument("-dist_listen").is_none_or(|listens| listens != "false")
+            && !is_hidden_from_own_host(&self.arguments)
     }
 
     /// Stops the VM with SIGTERM, which it treats as `init:stop()`. Like the release's script, this waits for the exit.

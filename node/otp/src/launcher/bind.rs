@@ -7,7 +7,7 @@ use super::managed::FLAG_VARIABLES;
 use relupd_core::spec::BIND_VARIABLE;
 use std::env;
 use std::ffi::OsString;
-use std::net::{IpAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::process::Command;
 
 const EPMD_ADDRESS: &str = "ERL_EPMD_ADDRESS";
@@ -33,6 +33,19 @@ pub(super) fn bind(all: &mut VmArguments, command: &mut Command) {
     if env::var_os(EPMD_ADDRESS).is_none() {
         command.env(EPMD_ADDRESS, address.to_string());
     }
+}
+
+/// Whether a VM with these arguments listens on the network alone, while its name leads to loopback on this host. Its own
+/// start script then cannot connect to it.
+pub(super) fn is_hidden_from_own_host(words: &[OsString]) -> bool {
+    let is_bound = arguments::value(words, INTERFACE)
+        .and_then(|address| address.to_str())
+        .is_some_and(|address| !address.starts_with("{127,") && !address.starts_with("{0,"));
+    let name = node_name(words);
+    let resolved = name
+        .split_once('@')
+        .and_then(|(_, host)| (host, 0).to_socket_addrs().ok()?.find(SocketAddr::is_ipv4));
+    is_bound && resolved.is_some_and(|address| address.ip().is_loopback())
 }
 
 fn sets_interface(words: &[OsString]) -> bool {

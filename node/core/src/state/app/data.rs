@@ -72,7 +72,9 @@ impl DataPolicy {
             },
             tasks: TaskMode {
                 is_per_host: is_local || is_per_host || may_create_database,
-                is_offline: files().any(|file| file.kind.is_unlocked()) || may_create("mnesia"),
+                // The running app would overwrite what a task writes to a file that it keeps in memory.
+                is_offline: files().any(|file| file.kind.is_unlocked() || file.kind == DataKind::File)
+                    || may_create("mnesia"),
             },
             storage,
         }
@@ -161,6 +163,13 @@ impl App {
         }
         let file = self.data_policy().shared_in_overlap.filter(|_| self.spec.is_behind_proxy())?;
         Some(format!("two instances cannot share {file}"))
+    }
+
+    /// Whether the node has data of the app that no other node has.
+    #[must_use]
+    pub fn has_own_data_on(&self, node: NodeId) -> bool {
+        self.instances.get(&node).is_some_and(|instance| instance.has_data())
+            && self.data_policy().storage.local_file().is_some()
     }
 
     #[must_use]
@@ -257,7 +266,7 @@ mod tests {
         let cases: [(&[DataKind], _, &[&str], String); 9] = [
             (&[], Alone, &[], "none".into()),
             (&[], Alone, &["mnesia", "exqlite"], "none".into()),
-            (&[File], Alone, &[], "local files, no overlap, pinned, tasks per host".into()),
+            (&[File], Alone, &[], "local files, no overlap, pinned, tasks per host, offline".into()),
             (&[Database], Alone, &[], local.into()),
             (&[Mnesia], Alone, &[], format!("{local}, offline")),
             (&[Mnesia, Dets], OnOtherNodes, &[], format!("{local}, offline")),

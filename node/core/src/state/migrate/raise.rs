@@ -74,7 +74,9 @@ impl ClusterState {
             let has_library = |name: &str| release.is_some_and(|release| release.library(name).is_some());
             app.spec.begin_deriving(ReleaseTraits::new(has_library, &[]).libraries);
             app.learn_from_spec();
-            app.basis += 1;
+            if self.plans.values().any(|plan| plan.app == *app.name() && plan.basis == app.basis) {
+                app.basis += 1;
+            }
         }
     }
 
