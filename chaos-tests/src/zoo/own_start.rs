@@ -29,6 +29,10 @@ pub(super) async fn observe_vm(host: &ContainerHost, unit: &str, tree: &str) -> 
     let mut seen = StartedVm::look(read, pid, Path::new(tree))
         .with_context(|| format!("cannot observe the VM of {unit}"))?;
     seen.environment.retain(|name, _| !OF_SYSTEMD.contains(&name.as_str()) && name != BIND_VARIABLE);
+    // relupd keeps the release's distribution off the public network.
+    if let Some(at) = seen.arguments.iter().position(|argument| argument == "inet_dist_use_interface") {
+        seen.arguments.drain(at - 1..=at + 1);
+    }
     Ok(seen)
 }
 
