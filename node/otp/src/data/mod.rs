@@ -87,12 +87,14 @@ fn written_since(access: BootAccess, path: &Path, since: Timestamp, places: &Pla
 
 /// Keeps one entry for each path, and drops the files that belong to a database's directory or are its journal.
 fn without_repeats(found: BTreeSet<DataFile>) -> BTreeSet<DataFile> {
+    let is_plain = |kind: &DataKind| [DataKind::File, DataKind::Output].contains(kind);
+    // A boot that lists a database's directory makes it look like plain data too.
+    let (plain, databases): (Vec<_>, Vec<_>) = found.into_iter().partition(|file| is_plain(&file.kind));
     let mut kinds = BTreeMap::new();
-    for DataFile { kind, path } in found {
+    for DataFile { kind, path } in databases.into_iter().chain(plain) {
         kinds.entry(path).or_insert(kind);
     }
-    let is_database =
-        |path: &Path| kinds.get(path).is_some_and(|kind| ![DataKind::File, DataKind::Output].contains(kind));
+    let is_database = |path: &Path| kinds.get(path).is_some_and(|kind| !is_plain(kind));
     let is_part = |path: &Path| {
         path.ancestors().skip(1).any(is_database)
             || kinds::owner_of_journal(path).is_some_and(|owner| is_database(&owner))

@@ -100,3 +100,11 @@ fn a_known_file_counts_until_it_is_deleted() {
     fs::remove_file(path).unwrap();
     assert_eq!(home.found(&leads), []);
 }
+
+#[test]
+fn the_directory_of_ra_is_no_plain_data_although_the_boot_has_listed_it() {
+    let home = Home::new();
+    let _open = ["ra/meta.dets", "ra/names.dets", "ra/1.wal"].map(|name| home.open(name, b"", true, false));
+    let leads = booted_at(Timestamp::UNIX_EPOCH, &[(BootAccess::Listed, "ra")]);
+    assert_eq!(home.found(&leads), [(DataKind::Raft, "ra".to_owned())]);
+}
