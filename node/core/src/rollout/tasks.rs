@@ -247,7 +247,8 @@ mod tests {
         let prepared = || Step::Prepared { checks: vec![] };
         let mut preparing = rollout(Phase::Preparing, [prepared(), prepared()]);
         let task = Task { name: "a".to_owned(), run: vec!["bin/x".to_owned()], if_unknown: IfUnknown::Ask };
-        preparing.spec.programs = Box::new(Programs { tasks: vec![task], ..Programs::default() });
+        preparing.spec.programs.tasks = vec![task];
+        preparing.spec.health.start_grace = Duration::from_secs(30);
         Arc::make_mut(&mut preparing.plan).runs_tasks = true;
         preparing.task_mode = TaskMode { is_per_host: true, is_offline: true };
         preparing.tasks = vec![TaskRun { node: node(2), ..run("a", Some(TaskEnd::Done)) }];

@@ -96,8 +96,9 @@ fn two_lines_are_enough() {
 
 #[test]
 fn the_example_shows_the_defaults() {
-    let example = parse(EXAMPLE).expect("the example");
-    let smallest = parse(SMALLEST).expect("the smallest spec");
+    let complete =
+        |text| super::read(text).expect("a spec").with_defaults(&super::ReleaseTraits::default(), None);
+    let (example, smallest) = (complete(EXAMPLE), complete(SMALLEST));
     assert_eq!(example.upgrade, smallest.upgrade);
     assert_eq!(example.stop_grace, smallest.stop_grace);
     assert_eq!(example.health.checks.len(), 3);

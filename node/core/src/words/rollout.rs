@@ -1,5 +1,6 @@
 //! Text about rollouts: what they wait for, why they halt, are refused or need an operator, and the remedies.
 
+use super::derived::WITHOUT_DATA;
 use super::failure::{actor, failure};
 use super::names::{Names, list, whole_seconds};
 use super::{incident, peers};
@@ -157,7 +158,7 @@ pub fn left_out(reason: &LeftOut) -> String {
         LeftOut::Unhealthy => "unhealthy before the rollout".to_owned(),
         LeftOut::HealthUnknown => "health unknown before the rollout".to_owned(),
         LeftOut::Removed => "removed from the cluster".to_owned(),
-        LeftOut::WithoutData => super::WITHOUT_DATA.to_owned(),
+        LeftOut::WithoutData => WITHOUT_DATA.to_owned(),
         LeftOut::NotPrepared => {
             "it failed its checks or did not finish them; fix the cause, then run `relupctl node repair NODE`"
                 .to_owned()
