@@ -48,6 +48,7 @@ pub(crate) fn spec() -> String {
         r#"name = "{HELLO}"
 distribution.mode = "off"
 environment = {{ PORT = "{PORT}", PASSWORD = "{{{{secret.PASSWORD}}}}" }}
+upgrade.stateful = "hot"
 upgrade.bake = "1s"
 
 [health]
@@ -76,13 +77,22 @@ pub(crate) struct Developer {
 }
 
 impl Developer {
-    /// Prepares the hosts of a cluster for the app, sets its secret, and deploys its first release.
-    pub(crate) async fn install(hosts: &ContainerHosts, relupctl: &Path, show: Show) -> anyhow::Result<Self> {
+    /// Prepares the hosts of a cluster for the app, sets its secret, and deploys its first release. `keys` are added to
+    /// its spec.
+    pub(crate) async fn install(
+        hosts: &ContainerHosts,
+        relupctl: &Path,
+        keys: &str,
+        show: Show,
+    ) -> anyhow::Result<Self> {
         let relupctl = std::path::absolute(relupctl)?;
         let checkout = Checkout::of_hello(&hosts.directory().join("developer"), &relupctl).await?;
         checkout.write(SERVER, include_str!("server.ex"))?;
         checkout.write(GREETING, &greeting(1))?;
         checkout.write(SPEC, &spec())?;
+        if !keys.is_empty() {
+            checkout.set_keys(keys)?;
+        }
         checkout.commit("Answer the load client").await?;
         for host in hosts.all() {
             set_up(host).await?;

@@ -56,7 +56,7 @@ pub async fn play(
         "dead-host, slow-host and full-disk need three hosts; hint: pass --hosts 3, or choose others with --incident"
     );
     hosts.form().await?;
-    let mut developer = Developer::install(hosts, hosts.relupctl(), show).await?;
+    let mut developer = Developer::install(hosts, hosts.relupctl(), "", show).await?;
     let mut figures = Vec::new();
     for incident in incidents {
         show.heading(&format!("{incident:?}"));

@@ -41,7 +41,7 @@ async fn reapply_shown_spec(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result
 
 async fn try_format_16(hosts: &ContainerHosts, ctl: &Ctl) -> anyhow::Result<()> {
     let profile = "proxy = { ports = [4000], domains = ['a.org'], https = { accept_terms = true, profile = 'classic' } }";
-    expect_refused_keys(hosts, ctl, &[profile]).await
+    expect_refused_keys(hosts, ctl, &[profile, "nodes.data = 'per-host'", ""]).await
 }
 
 async fn expect_refused_keys(hosts: &ContainerHosts, ctl: &Ctl, lines: &[&str]) -> anyhow::Result<()> {
@@ -59,7 +59,10 @@ async fn deploy_and_roll_back(
     next: &Binaries,
     show: Show,
 ) -> anyhow::Result<Developer> {
-    let mut developer = Developer::install(hosts, &next.relupctl, show).await?;
+    // A new app cannot rely on these defaults yet.
+    let keys =
+        "keep = 5\nhealth = { restart_after = '60s', restart_stuck = true }\nupgrade.gates.peers = 'fail'";
+    let mut developer = Developer::install(hosts, &next.relupctl, keys, show).await?;
     let first = developer.deployed;
     developer.commit().await?;
     developer.deploy(hosts).await?;
