@@ -170,9 +170,10 @@ fn wait_for_earlier_host(view: &View<'_>, host: Option<NodeId>) -> Option<Waitin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::CommandId;
+    use crate::driver::{Condition, Observation, Running};
+    use crate::ids::{BootNonce, CommandId};
     use crate::rollout::reconciler::{Review, Timers};
-    use crate::samples::{cluster_with, node, rollout};
+    use crate::samples::{cluster_with, node, revision, rollout};
     use crate::spec::Programs;
     use crate::state::app::data::TaskMode;
     use crate::state::rollout::task::{Output, TaskOrder};
@@ -253,10 +254,14 @@ mod tests {
         preparing.task_mode = TaskMode { is_per_host: true, is_offline: true };
         preparing.tasks = vec![TaskRun { node: node(2), ..run("a", Some(TaskEnd::Done)) }];
         let mut state = cluster_with(preparing.clone());
+        let running =
+            Running::Up { version: revision("1.0.0").revision(), boot_nonce: BootNonce("a".to_owned()) };
+        let seen = Observation { permanent: None, running, condition: Condition::Clean, old_instance: None };
         for (is_back, expected) in [(false, vec![]), (true, ordered("a", 1))] {
             let app = state.apps.values_mut().next().expect("an app");
             assert!(!app.is_stopped_for_task(Some(&preparing), node(2)));
             for (id, instance) in &mut app.instances {
+                Arc::make_mut(instance).observed = Some(seen.clone());
                 Arc::make_mut(instance).healthy = Some(is_back || *id != node(2));
             }
             let mut timers = Timers::default();
