@@ -254,6 +254,9 @@ mod tests {
         preparing.task_mode = TaskMode { is_per_host: true, is_offline: true };
         preparing.tasks = vec![TaskRun { node: node(2), ..run("a", Some(TaskEnd::Done)) }];
         let mut state = cluster_with(preparing.clone());
+        let mut second = Arc::clone(state.nodes.values().next().expect("a node"));
+        Arc::make_mut(&mut second).id = node(2);
+        state.nodes.insert(node(2), second);
         let running =
             Running::Up { version: revision("1.0.0").revision(), boot_nonce: BootNonce("a".to_owned()) };
         let seen = Observation { permanent: None, running, condition: Condition::Clean, old_instance: None };
