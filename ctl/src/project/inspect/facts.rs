@@ -23,7 +23,7 @@ pub(crate) struct Facts {
     pub(crate) uses: BTreeSet<String>,
     /// Source and configuration files, with their comment lines emptied, by path.
     pub(crate) sources: BTreeMap<String, String>,
-    /// The source that stands in for `runtime.exs`, if the release has one.
+    /// The file that is used instead of `runtime.exs`, if the release has one.
     pub(crate) runtime_file: Option<String>,
     /// What the project must add, each with how.
     pub(crate) lacks: Vec<String>,

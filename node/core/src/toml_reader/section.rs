@@ -74,7 +74,7 @@ impl<'t, 'p> Section<'t, 'p> {
             .is_some_and(|entry| matches!(&entry.value, DeValue::String(text) if is_numeric(text)))
     }
 
-    /// Whether the key is set to this word, which stands in for a value of another type. If so, it counts as read.
+    /// Whether the key is set to this word instead of a value of its usual type. If so, it counts as read.
     pub fn is_word(&mut self, key: &'static str, word: &str) -> bool {
         let is_it = self
             .rest

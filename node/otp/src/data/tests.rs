@@ -2,7 +2,7 @@ use super::*;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 
-/// This process stands in for the VM, with a working directory of its own.
+/// A temporary working directory. The tests inspect their own process instead of a VM.
 struct Home(tempfile::TempDir);
 
 impl Home {

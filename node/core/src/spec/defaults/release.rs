@@ -18,7 +18,7 @@ static COOKIE: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r#"(?:-setcookie\s+|\bRELEASE_COOKIE=)["']?([^\s"']+)"#).expect("a regular expression")
 });
 
-/// As long as the cookie that OTP makes by itself.
+/// The length of the cookie that OTP generates.
 const LONG_ENOUGH: usize = 20;
 
 const WORDS_OF_TEMPLATES: [&str; 5] = ["cookie", "secret", "changeme", "change_me", "password"];
