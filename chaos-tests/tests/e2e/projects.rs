@@ -25,6 +25,28 @@ fn at_start(checkout: &Checkout, code: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn without_a_check_or_the_proxy_a_new_instance_must_listen_where_the_old_one_did() {
+    let (_home, checkout) = hello().await;
+    let _stopper = Stopper(&checkout);
+    let [first, second, metrics] = [(); 3].map(|()| free_port(&[Ipv4Addr::LOCALHOST]).unwrap());
+    checkout
+        .write(SPEC, &format!("name = 'hello'\nenvironment.PORT = '{first}'{QUICK}health.start_grace = '5s'"))
+        .unwrap();
+    checkout.expect(0, DEPLOY).await.unwrap();
+
+    checkout.edit("lib/server.ex", "127.0.0.1", "127.0.0.2").unwrap();
+    says(&checkout, 3, DEPLOY, &[&format!("does not listen on 127.0.0.1:{first}"), "[[health.check]]"]).await;
+    std::net::TcpStream::connect((Ipv4Addr::LOCALHOST, first)).unwrap();
+
+    // A port may move in the spec, and a rollback may close one.
+    checkout.edit("lib/server.ex", "127.0.0.2", "127.0.0.1").unwrap();
+    checkout.edit(SPEC, &first.to_string(), &second.to_string()).unwrap();
+    at_start(&checkout, &format!("{{:ok, _}} = :gen_tcp.listen({metrics}, ip: :loopback)"));
+    checkout.expect(0, DEPLOY).await.unwrap();
+    checkout.expect(0, "rollback --local --yes").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn relative_paths_follow_the_running_release_and_data_stays() {
     let (_home, checkout) = hello().await;
     let _stopper = Stopper(&checkout);
@@ -94,13 +116,17 @@ async fn init_goes_on_without_what_a_mix_project_cannot_evaluate() {
     let (_home, checkout) = hello().await;
     checkout.edit("mix.exs", "[:logger, :sasl]", "Application.fetch_env!(:hello, :uses)").unwrap();
     checkout
-        .shell("mkdir config; echo 'import Config; config :hello, uses: [:ssl]' >config/config.exs")
+        .shell("mkdir config; echo 'import Config; config :hello, uses: [:mnesia]' >config/config.exs")
         .await
         .unwrap();
-    assert!(!checkout.expect(0, "init").await.unwrap().contains("could not evaluate"));
+    let evaluated = checkout.expect(0, "init").await.unwrap();
+    assert!(
+        evaluated.contains("files of mnesia") && !evaluated.contains("could not evaluate"),
+        "{evaluated}"
+    );
     checkout.shell("rm relupd.app.toml").await.unwrap();
 
-    checkout.edit("config/config.exs", "[:ssl]", "System.fetch_env!(\"USES\")").unwrap();
+    checkout.edit("config/config.exs", "[:mnesia]", "System.fetch_env!(\"USES\")").unwrap();
     says(&checkout, 0, "init", &["init could not evaluate config/config.exs", "USES"]).await;
 
     checkout.shell("rm relupd.app.toml; echo 'Mix.raise(\"needs OTP 99\")' >mix.exs").await.unwrap();

@@ -90,7 +90,7 @@ impl ActionExecutor {
     /// Executes an action that changes what is installed or running.
     pub(super) async fn act(&self, effect: &Effect) -> Ended {
         fail_point::step("begin", effect.name()).await;
-        let done = self.apply_with_files(effect).await;
+        let done = self.apply_keeping_listeners(effect).await;
         // Report this before the next observation, so that a drain that sees the app stopped also sees the failure.
         let mut incidents = Vec::from_iter(
             self.driver.take_hook_failure().map(|reason| BeforeStopFailure(&reason).incident()),

@@ -9,6 +9,7 @@ pub(crate) mod created_files;
 mod executor;
 mod global_names;
 pub mod ledger_file;
+mod listeners;
 #[cfg(test)]
 mod tests;
 mod worker;

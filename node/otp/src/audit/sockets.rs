@@ -2,6 +2,7 @@
 
 use procfs::net::{self, TcpState, UdpState};
 use procfs::{ProcError, ProcResult};
+use relupd_sys::failure::LogFailure as _;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::net::SocketAddr;
@@ -35,6 +36,15 @@ impl ListeningSocket {
     pub fn is_open_on(&self, port: u16) -> bool {
         !self.is_udp && self.address.port() == port && !self.address.ip().is_loopback()
     }
+}
+
+/// The lowest port that the kernel gives to a socket that asks for none.
+#[must_use]
+pub fn first_ephemeral_port() -> u16 {
+    let range = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range")
+        .ok_or_debug("cannot read the range of ephemeral ports")
+        .unwrap_or_default();
+    range.split_whitespace().next().and_then(|port| port.parse().ok()).unwrap_or(32_768)
 }
 
 /// Joins the tables of IPv4 and IPv6. A kernel without IPv6 lacks the second.

@@ -1,7 +1,7 @@
 //! The `memory` and `second-slot` checks: whether there is memory, a port and a name for a second instance.
 
 use super::data::INSPECT_TIMEOUT;
-use crate::audit::sockets::ListeningSocket;
+use crate::audit::sockets::{ListeningSocket, first_ephemeral_port};
 use crate::error::{Result, from_link};
 use crate::launcher::distribution::LOOPBACK;
 use crate::launcher::managed::ADDRESS_FLAG;
@@ -30,8 +30,6 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
-
-const EPHEMERAL_PORTS: &str = "/proc/sys/net/ipv4/ip_local_port_range";
 
 pub(crate) struct OverlapChecks {
     pub(crate) settings: Arc<ErlangSettings>,
@@ -111,10 +109,7 @@ fn check_memory(app: &AppName, pid: u32) -> PlannedCheck {
 async fn fixed_port_of(app_vm: &AppVm, pid: u32, own: u16, line: &str) -> Result<Option<u16>> {
     let sockets = app_vm.inspect(pid, INSPECT_TIMEOUT).await?.sockets;
     let distribution = app_vm.distribution().await?;
-    let range = fs::read_to_string(EPHEMERAL_PORTS)
-        .ok_or_debug("cannot read the range of ephemeral ports")
-        .unwrap_or_default();
-    let ephemeral = range.split_whitespace().next().and_then(|port| port.parse().ok()).unwrap_or(32_768);
+    let ephemeral = first_ephemeral_port();
     // relupd gives each slot its own port for distribution over TLS.
     let mut differing = [distribution.plain, distribution.tls].concat();
     differing.retain(|port| *port >= ephemeral || line.contains(ADDRESS_FLAG));

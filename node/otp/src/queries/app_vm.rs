@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-const TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The time limit of a query that diagnoses a failing VM. Its host is often overloaded.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(10);

@@ -5,3 +5,4 @@ pub mod collector;
 mod console;
 pub mod data;
 pub mod dumps;
+mod listeners;
