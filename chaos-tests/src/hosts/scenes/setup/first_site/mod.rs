@@ -37,6 +37,8 @@ pub async fn play(
     show.confirmed("setup waits for apt, names the closed ports, and finds a toolchain; the site has HTTPS");
     let mut figures = first_deploy::change_one_line(&world, &admin, &project.text).await?;
     admin.shell("ssh-keygen -q -t ed25519 -N '' -f ~/backup-key").await?;
+    // This logs in a second time, to find out which key the host accepts.
+    admin.await_turn().await;
     admin.run(0, "cluster backup ../by-login.age", &["encrypted to your ssh key"]).await?;
     let backup = "cluster backup ../backup.age --encrypt-to ../backup-key.pub";
     admin.run(0, backup, &["with 2 releases", "encrypted to 1 key"]).await?;

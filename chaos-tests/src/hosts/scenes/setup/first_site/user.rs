@@ -36,11 +36,16 @@ impl User {
         self.shell(&format!("{git} commit -qa --allow-empty -m '{subject}'")).await.map(drop)
     }
 
-    /// Runs a command that may log in to the hosts.
-    pub(super) async fn enter(&self, code: i32, command: &str, expected: &[&str]) -> anyhow::Result<String> {
+    /// Waits until ufw allows another login.
+    pub(super) async fn await_turn(&self) {
         if let Some(pace) = &self.pace {
             pace.lock().await.tick().await;
         }
+    }
+
+    /// Runs a command that may log in to the hosts.
+    pub(super) async fn enter(&self, code: i32, command: &str, expected: &[&str]) -> anyhow::Result<String> {
+        self.await_turn().await;
         self.show.say(&format!("$ {command}"));
         let output = self.shell(&format!("set +e; {command} 2>&1; echo \"exit $?\"")).await?;
         self.show.block(&output);
