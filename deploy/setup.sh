@@ -97,7 +97,7 @@ fi
 ! is_for test-all || need mkfs.xfs xfsprogs
 ! is_for test-all || need lintian lintian
 # Its package starts a server on loopback, which the tests do not use.
-! is_for test-all || ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || missing="$missing postgresql"
+! is_for integration test-all || ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || missing="$missing postgresql"
 if is_for test-all compare; then
     need ansible-playbook ansible-core
 fi

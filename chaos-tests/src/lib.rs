@@ -19,6 +19,7 @@ mod limit;
 pub mod manual;
 pub mod needs;
 pub mod overlap;
+pub mod postgres;
 pub mod sampling;
 pub mod scenes;
 pub mod variables;

@@ -1,7 +1,6 @@
 defmodule Ledger.Pages do
   require Logger
 
-  def get(["edition"]), do: {200, Ledger.Edition.text()}
   def get(["put", name]), do: {200, inspect(Ledger.Book.put(name))}
   def get(["all"]), do: {200, Enum.join(Ledger.Book.all(), " ")}
   def get(["variable", name]), do: {200, System.get_env(name, "unset")}

@@ -17,11 +17,17 @@ defmodule Ledger.Server do
 
   def serve(socket) do
     with {:ok, {:http_request, _, {:abs_path, path}, _}} <- :gen_tcp.recv(socket, 0), :ok <- skip_headers(socket) do
-      {status, body} = Ledger.Pages.get(String.split(path, "/", trim: true))
-      :gen_tcp.send(socket, "HTTP/1.1 #{status} -\r\nconnection: close\r\ncontent-length: #{byte_size(body)}\r\n\r\n#{body}")
+      case String.split(path, "/", trim: true) do
+        ["edition"] -> respond(socket, {200, Ledger.Edition.text()})
+        other -> respond(socket, Ledger.Pages.get(other))
+      end
     end
 
     :gen_tcp.close(socket)
+  end
+
+  defp respond(socket, {status, body}) do
+    :gen_tcp.send(socket, "HTTP/1.1 #{status} -\r\nconnection: close\r\ncontent-length: #{byte_size(body)}\r\n\r\n#{body}")
   end
 
   defp skip_headers(socket) do

@@ -32,7 +32,18 @@ defmodule Ledger.Store do
     :sqlite
   end
 
+  defp open("postgres:" <> port) do
+    socket = Ledger.Postgres.connect(String.to_integer(port))
+    Ledger.Postgres.query(socket, "CREATE TABLE IF NOT EXISTS entries (name TEXT UNIQUE)")
+    {:postgres, socket}
+  end
+
   def put(:none, _name), do: :none
+
+  def put({:postgres, socket}, name) do
+    Ledger.Postgres.query(socket, "INSERT INTO entries VALUES ('#{name}') ON CONFLICT DO NOTHING")
+    {:postgres, socket}
+  end
 
   def put({:file, names}, name) do
     File.write!("entries.new", Enum.join([name | names], " "), [:sync])
@@ -58,6 +69,7 @@ defmodule Ledger.Store do
   end
 
   def all(:none), do: []
+  def all({:postgres, socket}), do: Ledger.Postgres.query(socket, "SELECT name FROM entries ORDER BY name")
   def all({:file, names}), do: names
   def all(:dets), do: for([name] <- :dets.match(:entries, {:"$1"}), do: name)
   def all(:mnesia), do: :mnesia.dirty_all_keys(:entry)

@@ -3,6 +3,9 @@
 use super::ledger::{DOMAIN, Ledger};
 use crate::support::assert_says;
 use chaos_tests::checkout::SPEC;
+use chaos_tests::cluster::free_port;
+use chaos_tests::postgres::Postgres;
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 /// Long enough for an upload to be open during a plan and a restart, and short enough for the client.
@@ -10,8 +13,15 @@ const UPLOAD: &str = "/upload/8";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_ordinary_app_deploys_hot_with_its_task_and_overlaps_during_an_upload() {
-    let ledger = Ledger::on_first_of(1, "upgrade.restart = 'overlap'").await;
+    let port = free_port(&[Ipv4Addr::LOCALHOST]).unwrap();
+    let _database = Postgres::start((Ipv4Addr::LOCALHOST, port).into()).await.unwrap();
+    let ledger = Ledger::on_first_of(
+        1,
+        &format!("upgrade.restart = 'overlap'\nenvironment.STORE = 'postgres:{port}'"),
+    )
+    .await;
     ledger.deploy().await;
+    ledger.page(0, "/put/ann").await;
     ledger.page(0, "/upload/0").await;
     ledger.page(0, "/save/avatar.png").await;
 
@@ -35,6 +45,7 @@ async fn an_ordinary_app_deploys_hot_with_its_task_and_overlaps_during_an_upload
     ledger.page(0, "/save/later.png").await;
     ledger.run("rollback --yes").await;
     assert_eq!(ledger.page(0, "/static/later.png").await, "later.png");
+    assert_eq!(ledger.page(0, "/all").await, "ann migration-1");
 }
 
 #[tokio::test(flavor = "multi_thread")]

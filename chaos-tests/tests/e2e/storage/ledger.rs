@@ -31,12 +31,11 @@ impl Ledger {
             .unwrap();
         // The hosts share a machine with each other and with other tests, so they need their own roots and ports.
         let [a, b, distribution, _of_slot_b] = [(); 4].map(|()| test.cluster.another_app_port().unwrap());
-        // Every page of this sample can reach a store, so by default each edit would restart it.
         let spec = format!(
             "name = 'ledger'\nroot = '{}/{{{{node.name}}}}/opt/ledger'\ndistribution.port = {distribution}\n\
              proxy = {{ domains = ['{DOMAIN}'], ports = [{a}, {b}] }}\n\
              task = [{{ name = 'migrate', run = ['bin/ledger', 'eval', 'Ledger.Release.migrate()'] }}]\n\
-             upgrade.stateful = 'hot'\nupgrade.bake = '1s'\nhealth.interval = '500ms'\nhealth.unhealthy_after = 20\n{lines}\n",
+             upgrade.bake = '1s'\nhealth.interval = '500ms'\nhealth.unhealthy_after = 20\n{lines}\n",
             test.cluster.directory().display()
         );
         checkout.write(SPEC, &spec).unwrap();

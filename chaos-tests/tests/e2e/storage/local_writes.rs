@@ -44,8 +44,10 @@ impl Writer {
 
 /// `stops_for_tasks` is whether the store has no locks. Returns the app, which runs on the first of three hosts.
 async fn loses_no_write(store: &str, stops_for_tasks: bool) -> Ledger {
+    // Every page of this sample can reach its store, so by default each edit would restart it.
     let lines = format!(
-        "upgrade.restart = 'overlap'\nenvironment = {{ STORE = '{store}', ADDRESS = '{{{{node.address}}}}' }}\n\
+        "upgrade.restart = 'overlap'\nupgrade.stateful = 'hot'\n\
+         environment = {{ STORE = '{store}', ADDRESS = '{{{{node.address}}}}' }}\n\
          health.check = [{{ http = 'http://{{{{node.address}}}}:{{{{app.port}}}}/edition' }}]"
     );
     let mut ledger = Ledger::on_first_of(3, &lines).await;

@@ -30,7 +30,7 @@ pub(super) async fn measure(hosts: &ContainerHosts, show: Show) -> anyhow::Resul
 }
 
 async fn forwarded_ratio(hosts: &ContainerHosts, show: Show) -> anyhow::Result<f64> {
-    hosts.apply(&app::spec("overlap", &alias(0)).replace("proxy = {", "proxy = { failover = true,")).await?;
+    hosts.apply(&app::spec("overlap", &alias(0))).await?;
     let ctl = hosts.ctl(0)?;
     let addresses = [0, 2].map(|index| hosts.apps()[index].1);
     // A new spec starts the health checks over, and a drain needs a host that is known to serve.

@@ -5,7 +5,6 @@ mod dead_proxy;
 mod forwarding;
 mod outages;
 mod peers;
-mod postgres;
 mod private;
 mod queues;
 mod reboots;

@@ -1,13 +1,13 @@
 //! Health checks that time out in the app's queue: because it is busy, because it is stuck, or because its database is
 //! silent. Only the second is a reason to replace an instance.
 
-use super::postgres::Postgres;
 use super::rush;
 use super::site::{DeployedSite, PATIENCE};
 use crate::checkout::SPEC;
 use crate::hosts::rig::network::harness_address;
 use crate::hosts::rig::network_faults;
 use crate::hosts::scenes::proxy::app::{self, BASE};
+use crate::postgres::Postgres;
 use crate::report::Figure;
 use crate::wait;
 use anyhow::ensure;
@@ -130,7 +130,7 @@ fn expect_overlap(site: &DeployedSite<'_>) -> anyhow::Result<()> {
 /// The app waits for its database without a timeout, so its mailbox grows just as if it were stuck. So does that of a
 /// subscriber which never reads it.
 pub(super) async fn silent_database(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
-    let _database = Postgres::start().await?;
+    let _database = Postgres::start((harness_address(), 5432).into()).await?;
     set_queue(site, Some(&format!("database {}", harness_address())))?;
     for index in 0..site.hosts.all().len() {
         site.get(index, "/queue").await?;

@@ -1,8 +1,9 @@
-//! A PostgreSQL server that the hosts can reach.
+//! A PostgreSQL server that lets anybody in.
 
-use crate::hosts::rig::network::harness_address;
 use crate::wait;
 use anyhow::{Context as _, ensure};
+use rustix::process::getuid;
+use std::net::SocketAddr;
 use std::os::unix::fs::chown;
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -14,26 +15,33 @@ use tokio::process::{Child, Command};
 const NOBODY: u32 = 65_534;
 
 /// Dropping it kills the server, whose other processes then exit.
-pub(super) struct Postgres {
+#[derive(Debug)]
+pub struct Postgres {
     _server: Child,
     _directory: TempDir,
 }
 
 impl Postgres {
-    pub(super) async fn start() -> anyhow::Result<Self> {
-        let programs = programs().context("PostgreSQL is missing; `deploy/setup.sh test-all` installs it")?;
+    pub async fn start(address: SocketAddr) -> anyhow::Result<Self> {
+        let programs =
+            programs().context("PostgreSQL is missing; `deploy/setup.sh integration` installs it")?;
         let directory = tempfile::tempdir_in("/tmp")?;
-        chown(directory.path(), Some(NOBODY), Some(NOBODY))?;
+        let user = getuid().is_root().then_some(NOBODY);
+        chown(directory.path(), user, user)?;
         let command = |program: &str| {
             let mut command = Command::new(programs.join(program));
-            command.uid(NOBODY).gid(NOBODY).current_dir(&directory).env("PGDATA", "data").kill_on_drop(true);
+            if let Some(user) = user {
+                command.uid(user).gid(user);
+            }
+            command.env("PGDATA", "data").env("PGPORT", address.port().to_string());
+            command.current_dir(&directory).kill_on_drop(true);
             command
         };
         let created =
             command("initdb").args(["--username=postgres", "--no-sync", "--locale=C"]).output().await?;
         ensure!(created.status.success(), "initdb failed: {}", String::from_utf8_lossy(&created.stderr));
         std::fs::write(directory.path().join("data/pg_hba.conf"), "host all all all trust\n")?;
-        let address = harness_address().to_string();
+        let address = address.ip().to_string();
         let server = command("postgres").args(["-h", &address, "-k", ""]).stderr(Stdio::null()).spawn()?;
         wait::until("PostgreSQL accepts connections", Duration::from_secs(60), async || {
             let asked = command("pg_isready").args(["-h", &address]).output().await?;
