@@ -9,11 +9,12 @@ use anyhow::bail;
 
 pub(super) const UNITS: [&str; 2] = ["relupd-app@hello.service", "relupd-app-b@hello.service"];
 
-/// What `relupctl init` writes for a web app, with a shorter bake.
+/// What `relupctl init` writes for a web app, with a shorter bake. The incidents test commands, so nothing heals by itself.
 const BEHIND_PROXY: &str = r#"name = "hello"
 environment = { PASSWORD = "{{secret.PASSWORD}}" }
 
 [health]
+restart_after = "never"
 check = [{ http = "http://127.0.0.1:{{app.port}}/health" }]
 
 [proxy]
