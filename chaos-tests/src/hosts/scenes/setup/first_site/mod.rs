@@ -37,9 +37,10 @@ pub async fn play(
     show.confirmed("setup waits for apt, names the closed ports, and finds a toolchain; the site has HTTPS");
     let mut figures = first_deploy::change_one_line(&world, &admin, &project.text).await?;
     admin.shell("ssh-keygen -q -t ed25519 -N '' -f ~/backup-key").await?;
-    // This logs in a second time, to find out which key the host accepts.
+    // This logs in a second time, to find out which key the host accepts, so it needs a free turn on either side.
     admin.await_turn().await;
     admin.run(0, "cluster backup ../by-login.age", &["encrypted to your ssh key"]).await?;
+    admin.await_turn().await;
     let backup = "cluster backup ../backup.age --encrypt-to ../backup-key.pub";
     admin.run(0, backup, &["with 2 releases", "encrypted to 1 key"]).await?;
     ensure!(admin.shell("stat -c %a ~/backup.age").await? == "600", "the backup is not private");
