@@ -26,6 +26,8 @@ async fn an_ordinary_app_deploys_hot_with_its_task_and_overlaps_during_an_upload
     ledger.page(0, "/save/avatar.png").await;
 
     ledger.checkout.edit("lib/edition.ex", "Edition 1", "Edition 2").unwrap();
+    let once = ledger.run("deploy --dry-run --restart").await;
+    assert!(once.contains("by overlap") && !once.contains("spec changes"), "{once}");
     assert_says(&ledger.deploy().await, &["Hot upgrade", "1 task will run on one node before"]);
     assert_eq!(ledger.page(0, "/static/avatar.png").await, "avatar.png");
 

@@ -248,8 +248,10 @@ impl v1::plan_service_server::PlanService for PlanApi {
         let (before, state) = (Arc::clone(&state), self.supposing(state, proposal.as_deref())?);
         if let Some(planned) = state.apps.get(&app).filter(|app| proposal.is_some() || app.current.is_none())
         {
-            let applied =
-                before.apps.get(&app).map(|app| view::settings::changed_keys(&app.spec, &planned.spec));
+            // `--hot` and `--restart` replace the method for one rollout, and change no spec.
+            let mut spec = planned.spec.clone();
+            spec.upgrade.method = proposal.as_ref().map_or(&planned.spec, |one| &one.spec).upgrade.method;
+            let applied = before.apps.get(&app).map(|app| view::settings::changed_keys(&app.spec, &spec));
             response.changed_keys = applied.unwrap_or_default();
             response.derived = view::data::derived(defaults::changes(&before, &state, planned));
         }
