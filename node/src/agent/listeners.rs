@@ -24,6 +24,8 @@ const POLL: Duration = Duration::from_millis(500);
 struct Inheritance {
     vm: AppVm,
     addresses: BTreeSet<SocketAddr>,
+    /// Whether the settings have changed, which may move a listener on purpose.
+    may_move: bool,
     grace: Duration,
 }
 
@@ -40,23 +42,32 @@ impl ActionExecutor {
         }
     }
 
-    /// A rollback inherits nothing, because the release that it undoes may have added a listener.
+    /// Only a deploy inherits. The release that a rollback undoes may have added a listener.
     async fn inheritance(&self, transition: &Transition, trial: &Trial) -> Option<Inheritance> {
         let state = self.context.state().borrow().clone();
         let app = state.apps.get(&self.app)?;
         let (old, new) =
             (app.spec_with(transition.from.as_ref()?.settings), app.spec_with(transition.to.settings));
-        let is_deploy =
-            state.rollout(trial.rollout).is_ok_and(|rollout| rollout.plan.purpose == Purpose::Roll);
-        if !is_deploy || trial.method != Method::Restart || trial.attempt > 1 || !is_unchecked(&new) {
+        let is_deploy = transition.from.as_ref() != Some(&transition.to)
+            && state.rollout(trial.rollout).is_ok_and(|rollout| rollout.plan.purpose == Purpose::Roll);
+        if !is_deploy
+            || trial.method != Method::Restart
+            || trial.attempt > 1
+            || !is_unchecked(&new)
+            || !is_unserved(&old)
+        {
             return None;
         }
         let vm = self.context.app_vm(&self.app)?;
-        let mut addresses =
+        let addresses =
             vm.fixed_listeners().await.ok_or_debug("cannot list the old instance's listeners")??;
-        // The ports behind the proxy or `[listen]` belong to relupd, and a port that the spec drops was meant to go.
-        addresses.retain(|address| is_unserved(&old) && (names(&new, address) || !names(&old, address)));
-        (!addresses.is_empty()).then_some(Inheritance { vm, addresses, grace: new.health.start_grace })
+        let may_move = !old.starts_like(&new);
+        (!addresses.is_empty()).then_some(Inheritance {
+            vm,
+            addresses,
+            may_move,
+            grace: new.health.start_grace,
+        })
     }
 }
 
@@ -66,7 +77,7 @@ impl Inheritance {
         let deadline = monotonic() + self.grace;
         loop {
             let missing = match self.vm.fixed_listeners().await {
-                Ok(Some(found)) => match first_missing(&self.addresses, &found) {
+                Ok(Some(found)) => match first_missing(&self.addresses, &found, self.may_move) {
                     Some(address) => message!(
                         "the new instance does not listen on {address}, as the old one did";
                         hint: "if that is intended, add a [[health.check]] to the spec, which replaces this check"
@@ -93,13 +104,14 @@ const fn is_unserved(spec: &AppSpec) -> bool {
     spec.proxy.is_none() && spec.listen.is_none()
 }
 
-fn names(spec: &AppSpec, address: &SocketAddr) -> bool {
-    let port = address.port().to_string();
-    let mut values = spec.environment.values().chain(&spec.arguments);
-    values.any(|value| value.split(|c: char| !c.is_ascii_digit()).any(|number| number == port))
-}
-
-fn first_missing(expected: &BTreeSet<SocketAddr>, found: &BTreeSet<SocketAddr>) -> Option<SocketAddr> {
+fn first_missing(
+    expected: &BTreeSet<SocketAddr>,
+    found: &BTreeSet<SocketAddr>,
+    may_move: bool,
+) -> Option<SocketAddr> {
+    if may_move && !found.is_subset(expected) {
+        return None;
+    }
     let covers = |new: &SocketAddr, old: &SocketAddr| {
         new.port() == old.port() && (new.ip() == old.ip() || new.ip().is_unspecified())
     };
@@ -120,7 +132,9 @@ mod tests {
             ("0.0.0.0:4000", "127.0.0.1:4000", true),
             ("0.0.0.0:4000", "0.0.0.0:4001", true),
         ] {
-            assert_eq!(first_missing(&set(old), &set(new)).is_some(), is_missing, "{old} to {new}");
+            assert_eq!(first_missing(&set(old), &set(new), false).is_some(), is_missing, "{old} to {new}");
+            assert_eq!(first_missing(&set(old), &set(new), true), None);
         }
+        assert!(first_missing(&set("0.0.0.0:4000"), &BTreeSet::new(), true).is_some());
     }
 }

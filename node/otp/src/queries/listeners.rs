@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 impl AppVm {
-    /// The VM's listening addresses, without those of distribution and those whose port the kernel may have chosen. `None`
+    /// The VM's TCP listeners, without those of distribution and those whose port the kernel may have chosen. `None`
     /// if the VM is not running.
     pub async fn fixed_listeners(&self) -> Result<Option<BTreeSet<SocketAddr>>> {
         let Some(pid) = self.pid().await? else { return Ok(None) };
@@ -16,6 +16,14 @@ impl AppVm {
             ([distribution.plain, distribution.tls].concat(), first_ephemeral_port());
         let is_fixed =
             |address: &SocketAddr| address.port() < ephemeral && !of_distribution.contains(&address.port());
-        Ok(Some(process.sockets.iter().map(|socket| socket.address).filter(is_fixed).collect()))
+        Ok(Some(
+            process
+                .sockets
+                .iter()
+                .filter(|socket| !socket.is_udp)
+                .map(|socket| socket.address)
+                .filter(is_fixed)
+                .collect(),
+        ))
     }
 }
