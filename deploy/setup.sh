@@ -208,7 +208,7 @@ if is_for compare; then
     unpack etcd etcd-server
     unpack serf serf
 fi
-if is_for newest-otp && [ ! -x target/tools/conda/elixir/bin/mix ] && command -v micromamba >/dev/null 2>&1; then
+if is_for integration test-all newest-otp && [ ! -x target/tools/conda/elixir/bin/mix ] && command -v micromamba >/dev/null 2>&1; then
     echo "installing Erlang and Elixir from conda-forge into target/tools"
     micromamba create --quiet --yes --override-channels --channel conda-forge --prefix "$PWD/target/tools/conda/elixir" \
         'erlang>=28' elixir >/dev/null

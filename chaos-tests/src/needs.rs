@@ -5,8 +5,12 @@ use crate::crash::cannot_mount;
 use crate::hosts::rig::sandbox;
 use relupd_net::transport::MulticastGroup;
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
+
+/// Where `deploy/setup.sh` installs conda-forge's Erlang and Elixir.
+pub const NEWEST_OTP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools/conda/elixir");
 
 /// The modules whose tests cannot run on this machine, each with the reason.
 #[must_use]
@@ -15,6 +19,7 @@ pub fn unmet() -> Vec<(&'static str, String)> {
         ("needs_hosts", sandbox::missing()),
         ("needs_mounts", cannot_mount()),
         ("needs_multicast", no_multicast()),
+        ("needs_newest_otp", no_newest_otp()),
         ("needs_otp_25", other_otp()),
     ]
     .into_iter()
@@ -31,6 +36,13 @@ fn no_multicast() -> Option<String> {
         Ok(receiver.recv(&mut [0; 1])?)
     };
     echo().err().map(|error| format!("the loopback network has no multicast: {error:#}"))
+}
+
+fn no_newest_otp() -> Option<String> {
+    let is_missing = !Path::new(NEWEST_OTP).join("bin/mix").exists();
+    is_missing.then(|| {
+        "the newest OTP is missing; `deploy/setup.sh newest-otp` installs it with micromamba".to_owned()
+    })
 }
 
 fn other_otp() -> Option<String> {

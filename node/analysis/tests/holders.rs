@@ -42,7 +42,6 @@ fn table(name: &str) -> Place {
 #[test]
 fn harmless_libraries_have_exceptions() {
     for (call, place) in [
-        ("file:write_file(X, shop_tax:rate())", Place::TemporaryFiles),
         ("'Elixir.Phoenix.Tracker':track(presence, X, topic, key, shop_tax:rate())", Place::Tracked),
         ("put(rate, shop_tax:rate())", Place::Dictionary("rate".to_owned())),
         ("ets:insert(ets:new(rates, []), {X, shop_tax:rate()})", Place::Tables("rates".to_owned())),

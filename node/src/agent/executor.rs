@@ -8,6 +8,7 @@ use relupd_core::agent::ledger::Trial;
 use relupd_core::agent::outcome::{Ended, PlaceError};
 use relupd_core::driver::{Drained, DriverError, Revision, RollbackStrategy, Transition};
 use relupd_core::ids::{AppName, NodeId, ReleaseVersion};
+use relupd_core::spec::HotOptions;
 use relupd_core::state::app::incident::{BeforeStopFailure, ForcedStop};
 use relupd_core::state::command::{Command, Report};
 use relupd_core::state::node::NodeRecord;
@@ -149,6 +150,10 @@ impl ActionExecutor {
         let report = Report::Stage { stage: Stage::Installing };
         let reporting =
             self.context.propose(Command::Report { node, app, generation: trial.generation, report });
+        let rollout_began =
+            self.context.state().borrow().rollout(trial.rollout).ok().map(|rollout| rollout.started_at);
+        let transition =
+            &Transition { hot: HotOptions { rollout_began, ..transition.hot }, ..transition.clone() };
         let installing = async {
             self.check_after_tasks(transition).await?;
             self.driver.steps_for(HookTrigger::Restart).await.install_trial(transition, trial).await

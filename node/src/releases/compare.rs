@@ -7,6 +7,7 @@ use relupd_analysis::{
     Appups, Changes, DerivedRelup, Release, ReleaseDiff, Upgrade, changed_modules, changes_task, is_platform,
     start_alike,
 };
+use relupd_core::format::Format;
 use relupd_core::ids::{ReleaseName, ReleaseVersion};
 use relupd_core::message;
 use relupd_core::state::rejection::Rejection;
@@ -85,8 +86,11 @@ impl NodeReleases {
     ) -> Result<Derivation, RequestError> {
         self.fetch_own_modules([from, to]).await?;
         let by_appup = appups.applications.clone();
-        let relup =
+        let mut relup =
             self.compare(from, to, move |pair, read| DerivedRelup::between(pair, &appups, read)).await?;
+        if self.cluster.state().format < Format::OF_0_7 {
+            relup.remove_evidence();
+        }
         Ok(Derivation { relup, by_appup })
     }
 

@@ -63,15 +63,6 @@ check(long_poll) ->
     Before = Closures(),
     wait_in(shop_download),
     [{closure, ?MODULE, _}] = Closures() -- Before;
-check(temporary_files) ->
-    {ok, Directory} = file:get_cwd(),
-    Mounts = fun(Root) -> iolist_to_binary(["1 0 8:1 / / rw\n2 1 8:1 ", Root, " ", Directory, "/tmp rw\n"]) end,
-    Private = Mounts("/tmp/systemd-private-1-app/tmp"),
-    ok = filelib:ensure_path("tmp/uploads"),
-    false = relupd_tmp:has_files(Private),
-    ok = file:write_file("tmp/uploads/invoice", "19"),
-    true = relupd_tmp:has_files(Private),
-    false = relupd_tmp:has_files(Mounts("/"));
 %% No type that this runtime has may pass as unknown.
 check(terms) ->
     Shape = #{id => 0, pattern => {tuple, cart, 2}, modules => [], is_local => false},

@@ -10,19 +10,59 @@ fn modules() -> PathBuf {
 
 /// Compiles a test module, runs its `main` in a temporary directory, and expects it to print `success`.
 fn run_with_modules(module: &str, argument: &str, success: &str) {
+    run_with_programs(Path::new(""), module, &[argument], success);
+}
+
+/// `programs` is the directory of `erl` and `erlc`, and empty for those on the `PATH`.
+fn run_with_programs(programs: &Path, module: &str, arguments: &[&str], success: &str) {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/erlang/{module}.erl"));
     let out = tempfile::tempdir().unwrap();
-    let built = Command::new("erlc").arg("-o").arg(out.path()).arg(source).status().unwrap();
+    let built = Command::new(programs.join("erlc")).arg("-o").arg(out.path()).arg(source).status().unwrap();
     assert!(built.success());
-    let output = Command::new("erl")
+    let output = Command::new(programs.join("erl"))
         .current_dir(out.path())
         .args(["-noshell", "-kernel", "logger_level", "critical", "-pa"])
         .args([out.path(), &modules()])
-        .args(["-run", module, "main", argument])
+        .args(["-run", module, "main"])
+        .args(arguments)
         .output()
         .unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success() && stdout.contains(success), "{stdout}");
+}
+
+mod needs_newest_otp {
+    use super::*;
+    use std::net::Ipv4Addr;
+
+    fn check(arguments: &[&str]) {
+        let programs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/tools/conda/elixir/bin");
+        run_with_programs(&programs, "coverage", arguments, "the check has passed");
+    }
+
+    #[test]
+    fn a_load_keeps_the_flags_or_counts_them_as_lost() {
+        check(&["loads"]);
+        check(&["kept_state"]);
+        check(&["foreign_load"]);
+    }
+
+    #[test]
+    fn the_flags_are_checked_again_in_the_safe_point() {
+        check(&["last_check"]);
+    }
+
+    #[test]
+    fn an_app_can_turn_the_flags_off_or_set_its_own() {
+        check(&["turned_off"]);
+        check(&["own_flag", "+JPcover", "function_counters"]);
+    }
+
+    #[test]
+    fn a_function_has_run_if_one_of_three_nodes_has_run_it_or_cannot_tell() {
+        let addresses = [1, 2, 3].map(|last| Ipv4Addr::new(127, 0, 0, last));
+        check(&["peers", &relupd_sys::test_ports::free_port(&addresses).unwrap().to_string()]);
+    }
 }
 
 #[test]
@@ -143,11 +183,6 @@ fn the_vm_finds_unregistered_tables_dictionaries_and_tracked_processes() {
 #[test]
 fn a_long_poll_hides_no_fun_of_the_app() {
     run_with_modules("connections", "long_poll", "the check has passed");
-}
-
-#[test]
-fn only_files_in_a_private_tmp_count() {
-    run_with_modules("connections", "temporary_files", "the check has passed");
 }
 
 #[test]

@@ -17,10 +17,10 @@ pub(super) struct Affected<'a> {
 /// What the walk finds out besides the affected functions.
 #[derive(Default)]
 pub(super) struct Notes<'a> {
-    /// The affected functions and the spawners of each analyzed module.
+    /// The affected functions and their unaffected callers in each analyzed module.
     pub(super) by_module: FxHashMap<&'a str, Vec<Symbol>>,
-    /// The functions that only leave affected code to new processes, each with that code. They are not affected themselves.
-    pub(super) spawners: FxHashMap<Symbol, Symbol>,
+    /// The functions that only leave affected code to new processes, or that ignore its result, each with that code.
+    pub(super) unaffected_callers: FxHashMap<Symbol, Symbol>,
     /// The functions that may reach an affected one without calling it by name, each with the modules that they name for that.
     pub(super) indirect: FxHashMap<Symbol, BTreeSet<String>>,
 }
@@ -28,9 +28,9 @@ pub(super) struct Notes<'a> {
 impl Affected<'_> {
     /// This function, and then each on its way to a changed one.
     pub(super) fn path(&self, function: Symbol) -> Vec<Symbol> {
-        match self.notes.spawners.get(&function) {
-            Some(spawned) => {
-                [function].into_iter().chain(self.functions.path_to_nearest_start(*spawned)).collect()
+        match self.notes.unaffected_callers.get(&function) {
+            Some(callee) => {
+                [function].into_iter().chain(self.functions.path_to_nearest_start(*callee)).collect()
             }
             None => self.functions.path_to_nearest_start(function).collect(),
         }

@@ -2,6 +2,7 @@
 
 use super::affected::{Affected, Notes, Sources};
 use super::code::Code;
+use super::inert;
 use super::processes::{Role, keeps_state, role};
 use crate::beam::{Interface, Name, Site, Symbol, Target};
 use crate::graph::{Ancestors, Edge, Via};
@@ -11,15 +12,16 @@ use rustc_hash::FxHashMap;
 
 /// `receivers` are the functions that get a tainted value as a message, each with a function that leads to the sender.
 pub(super) fn find<'a>(code: &'a Code<'a>, receivers: &[(Symbol, Symbol)]) -> Affected<'a> {
-    let starts = code.changed.iter().copied().chain(code.file_readers);
-    let mut functions = Ancestors::starting_at(starts.map(|function| code.symbol(function)));
+    let starts = Vec::from_iter(code.changed.iter().copied().chain(code.file_readers));
+    let followed = starts.iter().filter(|function| !is_skipped_start(code, function));
+    let mut functions = Ancestors::starting_at(followed.map(|function| code.symbol(function)));
     let mut walk = Walk {
         code,
         notes: Notes::default(),
         modules: FxHashMap::default(),
         spawning_modules: FxHashMap::default(),
     };
-    for start in functions.starts() {
+    for start in starts.into_iter().map(|function| code.symbol(function)) {
         if let Some(module) = walk.module_of(start) {
             walk.notes.by_module.entry(module.name).or_default().push(start);
         }
@@ -31,6 +33,14 @@ pub(super) fn find<'a>(code: &'a Code<'a>, receivers: &[(Symbol, Symbol)]) -> Af
         walk.add_receivers(&mut functions, receivers);
     }
     Affected { functions, notes: walk.notes }
+}
+
+/// Whether the search leaves out what this function returns, because the record of the boot can answer for it.
+fn is_skipped_start(code: &Code<'_>, function: &FunctionId) -> bool {
+    !code.follows_starts
+        && function.is("init", 1)
+        && code.analyzed_module(&function.module).and_then(role) == Some(Role::Server)
+        && !code.program.bodies(&function.module).below(function).any(|body| body.atoms.contains("continue"))
 }
 
 struct Walk<'a> {
@@ -66,10 +76,11 @@ impl<'a> Walk<'a> {
         if let Some(module) = self.module_of(caller) {
             self.notes.by_module.entry(module.name).or_default().push(caller);
         }
-        if self.module_spawns(caller) && self.only_spawns_affected_code(functions, caller) {
-            self.notes.spawners.entry(caller).or_insert(callee);
+        let only_spawns = self.module_spawns(caller) && self.only_spawns_affected_code(functions, caller);
+        if only_spawns || self.ignores_affected_code(functions, caller, callee) {
+            self.notes.unaffected_callers.entry(caller).or_insert(callee);
         } else {
-            functions.add(caller, self.notes.spawners.remove(&caller).unwrap_or(callee));
+            functions.add(caller, self.notes.unaffected_callers.remove(&caller).unwrap_or(callee));
         }
     }
 
@@ -228,15 +239,15 @@ impl<'a> Walk<'a> {
 
     fn add_receivers(&mut self, functions: &mut Ancestors, receivers: &[(Symbol, Symbol)]) {
         for &(receiver, sender) in receivers {
-            // A function that only spawns the sender is not affected itself.
-            let sender = self.notes.spawners.get(&sender).copied().unwrap_or(sender);
+            // A function that only spawns the sender, or ignores its result, is not affected itself.
+            let sender = self.notes.unaffected_callers.get(&sender).copied().unwrap_or(sender);
             if functions.contains(receiver) || !functions.contains(sender) {
                 continue;
             }
             if let Some(module) = self.module_of(receiver) {
                 self.notes.by_module.entry(module.name).or_default().push(receiver);
             }
-            self.notes.spawners.remove(&receiver);
+            self.notes.unaffected_callers.remove(&receiver);
             functions.add(receiver, sender);
         }
     }
@@ -264,6 +275,25 @@ impl<'a> Walk<'a> {
                 }
             }
         }
+    }
+
+    /// Whether a function returns the same, whatever `callee` and its other affected callees return.
+    fn ignores_affected_code(&self, functions: &Ancestors, caller: Symbol, callee: Symbol) -> bool {
+        let code = self.code;
+        let id = code.function(caller);
+        if is_skipped_start(code, &id) {
+            return true;
+        }
+        if !code.is_analyzed(&id.module) || !inert::may_ignore_results(code, &id) {
+            return false;
+        }
+        let module = code.traces(&id.module);
+        let sources = Sources { code, functions, notes: &self.notes };
+        let is_the_callee = |site: &Site| code.analyzed_callee(module, site) == Some(code.function(callee));
+        module.iter().find(|function| function.id == id).is_some_and(|function| {
+            function.sites.iter().any(is_the_callee)
+                && inert::ignores_results(code, function, |site| sources.is_source(module, caller, site))
+        })
     }
 
     fn module_spawns(&mut self, function: Symbol) -> bool {

@@ -1,6 +1,6 @@
 //! Something that may hold what the old code made.
 
-use relupd_release::function::source_name;
+use relupd_release::function::{FunctionId, source_name};
 use relupd_release::verdict::count;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ pub enum Place {
     Dictionary(String),
     /// The entries of a presence tracker. Those of a connection end with it, so only those of other processes count.
     Tracked,
-    /// The files in the app's private `/tmp`, which a restart deletes.
+    /// Only a relup that relupd 0.6.0 has stored contains this. Files are not holders, so no VM is asked for it.
     TemporaryFiles,
 }
 
@@ -46,6 +46,22 @@ pub struct Candidate {
     /// The `functions` that call changed code and then end. One that outlasts the record of the boot is start-up work.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub finite: BTreeSet<String>,
+    /// The kinds of change that lead here. It is empty if that is unknown.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub causes: BTreeSet<Cause>,
+    /// For [`Place::Other`], the functions that write there, if all of them are known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writers: Option<BTreeSet<FunctionId>>,
+}
+
+/// A kind of change that leads to a candidate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Cause {
+    Code,
+    File,
+    /// A file that only matters if this server has read it while it started.
+    FileAtStart,
 }
 
 impl Candidate {
@@ -57,7 +73,14 @@ impl Candidate {
             functions: BTreeSet::new(),
             loops: BTreeSet::new(),
             finite: BTreeSet::new(),
+            causes: BTreeSet::new(),
+            writers: None,
         }
+    }
+
+    /// Two candidates with the same key are one.
+    pub(crate) fn key(&self) -> (Place, String) {
+        (self.place.clone(), self.module.clone())
     }
 
     /// The holder in words. `number` is how many the VM has, if that is known.
@@ -82,16 +105,31 @@ impl Candidate {
     }
 }
 
+/// The candidates of an upgrade, from the searches of the running release and of the other one.
+///
+/// A holder also counts if only the other release feeds it, because it then lacks something. But a call that the running
+/// release never makes has stored nothing, so that needs a holder which the VM can find.
+pub(crate) fn of_upgrade(running: &[Candidate], other: &[Candidate]) -> Vec<Candidate> {
+    let written = BTreeSet::from_iter(running.iter().map(Candidate::key));
+    let fed = other.iter().filter(|one| one.writers.is_none() || written.contains(&one.key()));
+    merged(running.iter().chain(fed).cloned())
+}
+
 /// Each place once for each module, with its first path. Those that the VM can confirm come first, and of them those closest
 /// to a change.
-pub(crate) fn merged(all: impl IntoIterator<Item = Candidate>) -> Vec<Candidate> {
+pub(super) fn merged(all: impl IntoIterator<Item = Candidate>) -> Vec<Candidate> {
     let mut by_place = BTreeMap::<_, Candidate>::new();
     for candidate in all {
-        let key = (candidate.place.clone(), candidate.module.clone());
-        let known = by_place.entry(key).or_insert_with(|| candidate.clone());
+        let known = by_place.entry(candidate.key()).or_insert_with(|| candidate.clone());
         known.functions.extend(candidate.functions);
         known.loops.extend(candidate.loops);
         known.finite.extend(candidate.finite);
+        if known.causes.is_empty() || candidate.causes.is_empty() {
+            known.causes.clear();
+        } else {
+            known.causes.extend(candidate.causes);
+        }
+        known.writers = known.writers.take().zip(candidate.writers).map(|(one, other)| &one | &other);
     }
     let mut merged = Vec::from_iter(by_place.into_values());
     merged.sort_by_key(|candidate| (matches!(candidate.place, Place::Other(_)), candidate.path.len()));

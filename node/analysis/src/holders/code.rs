@@ -1,6 +1,7 @@
 //! The code of the running release, divided into the modules that the search *analyzes* and the libraries that it looks up
 //! in `libraries.toml`.
 
+use super::inert;
 use crate::beam::{Interface, Site, Symbol, Target, Trace};
 use crate::diff::modules::changed_functions;
 use crate::graph::CallGraph;
@@ -14,14 +15,18 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+static NO_FUNCTIONS: BTreeSet<FunctionId> = BTreeSet::new();
+
 pub(super) struct Code<'a> {
     pub(super) program: &'a Program<'a>,
     pub(super) graph: &'a CallGraph<'a>,
     pub(super) programs: Programs<'a>,
-    /// The functions that changed, or that the other release lacks.
+    /// The functions that changed in more than their log, or that the other release lacks.
     pub(super) changed: BTreeSet<&'a FunctionId>,
     /// The functions that may read a changed file.
     pub(super) file_readers: &'a BTreeSet<FunctionId>,
+    /// If this is false, a server's `init/1` is taken to return the same in both releases.
+    pub(super) follows_starts: bool,
     /// The modules that `libraries.toml` does not list.
     pub(super) analyzed: BTreeMap<&'a str, &'a Interface>,
     changed_applications: BTreeSet<&'a ApplicationName>,
@@ -30,19 +35,31 @@ pub(super) struct Code<'a> {
 }
 
 impl<'a> Code<'a> {
-    pub(super) fn new(comparison: Comparison<'a>, file_readers: &'a BTreeSet<FunctionId>) -> Self {
+    /// For the search that starts at the changed functions.
+    pub(super) fn of_changed_code(comparison: Comparison<'a>) -> Self {
+        let mut code = Self::of_files(comparison, &NO_FUNCTIONS, true);
+        let changed = changed_functions(comparison.modules);
+        code.changed = changed.filter(|function| !inert::only_logs_differently(&code, function)).collect();
+        code
+    }
+
+    /// For a search that starts at the functions which may read a changed file.
+    pub(super) fn of_files(
+        comparison: Comparison<'a>,
+        file_readers: &'a BTreeSet<FunctionId>,
+        follows_starts: bool,
+    ) -> Self {
         let program = comparison.from;
-        let changed = BTreeSet::from_iter(changed_functions(comparison.modules));
         Self {
             program,
             graph: comparison.graph,
             programs: comparison.programs(),
-            changed_applications: changed
-                .iter()
+            changed_applications: changed_functions(comparison.modules)
                 .filter_map(|function| program.application(&function.module))
                 .collect(),
-            changed,
+            changed: BTreeSet::new(),
             file_readers,
+            follows_starts,
             analyzed: program.interfaces().filter(|(module, _)| !program.is_listed(module)).collect(),
             exports_by_name: OnceCell::new(),
             configured_functions: OnceCell::new(),

@@ -53,11 +53,8 @@ fn add_receivers_of_result(search: &mut Search<'_>, code: &Code<'_>, module: &In
     }
     let configuration = &code.graph.configuration;
     if configuration.may_name_module(name) && configuration.may_name_function(&function) {
-        search.add_candidate(
-            Place::Other(format!("whatever is configured to call {function}")),
-            name,
-            export,
-        );
+        let place = Place::Other(format!("whatever is configured to call {function}"));
+        search.add_write(place, function.clone(), export);
     }
     if module.roles.is_router && is_pipeline(&function) {
         search.enter_callbacks(name, export);
@@ -82,7 +79,7 @@ fn add_changed_libraries(search: &mut Search<'_>, code: &Code<'_>) {
     for function in code.changed.iter().filter(|function| !code.is_analyzed(&function.module)) {
         if let Some(library) = code.program.application(&function.module) {
             let place = Place::Other(format!("the processes and tables of {library}"));
-            search.add_candidate(place, &function.module, code.symbol(function));
+            search.add_write(place, (*function).clone(), code.symbol(function));
         }
     }
 }

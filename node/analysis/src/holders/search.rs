@@ -6,6 +6,7 @@ use super::code::Code;
 use super::processes::{Lasting, Role, keeps_state, role};
 use super::taint::Taint;
 use crate::beam::{Interface, Symbol};
+use crate::graph::Via;
 use crate::libraries::LIBRARIES;
 use relupd_release::function::{FunctionId, source_name};
 use rustc_hash::FxHashMap;
@@ -34,6 +35,12 @@ pub(super) struct Search<'a> {
     /// The modules whose callbacks all count as tainted.
     entered_modules: BTreeSet<&'a str>,
     candidates: BTreeMap<(Place, String), Candidate>,
+    /// The keys of the candidates that have a guarded write.
+    guarded: BTreeSet<(Place, String)>,
+    /// The functions that get a tainted value other than from their caller.
+    receivers: BTreeSet<Symbol>,
+    /// Whether some process leaves a tainted message for itself.
+    pub(super) sends_to_itself: bool,
     /// The first function that broadcasts something tainted.
     pub(super) first_broadcaster: Option<Symbol>,
     /// The functions that receive a tainted message and are not known to be affected yet, each with an affected function that
@@ -50,6 +57,9 @@ impl<'a> Search<'a> {
             pending: VecDeque::new(),
             entered_modules: BTreeSet::new(),
             candidates: BTreeMap::new(),
+            guarded: BTreeSet::new(),
+            receivers: BTreeSet::new(),
+            sends_to_itself: false,
             first_broadcaster: None,
             new_receivers: BTreeMap::new(),
         }
@@ -63,15 +73,50 @@ impl<'a> Search<'a> {
         self.visits.get(&function).map_or(Taint::NONE, |visit| visit.taint)
     }
 
-    pub(super) fn into_candidates(self) -> Vec<Candidate> {
+    pub(super) fn into_candidates(mut self) -> Vec<Candidate> {
+        for (key, candidate) in &mut self.candidates {
+            candidate.writers.take_if(|_| self.guarded.contains(key));
+        }
         merged(self.candidates.into_values())
     }
 
-    /// Adds a candidate that the function `at` in `module` runs in or writes to, unless it is known already.
+    /// Adds a candidate that the function `at` in `module` runs in or leads to, unless it is known already.
     pub(super) fn add_candidate(&mut self, place: Place, module: &str, at: Symbol) -> &mut Candidate {
         let key = (place.clone(), module.to_owned());
         let path = if self.candidates.contains_key(&key) { Vec::new() } else { self.describe_path(at) };
         self.candidates.entry(key).or_insert_with(|| Candidate::new(place, module, path))
+    }
+
+    /// Adds a candidate that gets a tainted value only if the function `writer` runs.
+    pub(super) fn add_write(&mut self, place: Place, writer: FunctionId, at: Symbol) {
+        let candidate = self.add_candidate(place, &writer.module, at);
+        if matches!(candidate.place, Place::Other(_)) {
+            candidate.writers.get_or_insert_default().insert(writer);
+        }
+    }
+
+    /// Adds a candidate whose write depends on what the VM has stored, and so may be meant to run only once. A hot upgrade would
+    /// not make up for such a write, even if it is new.
+    pub(super) fn add_guarded_write(&mut self, place: Place, module: &str, at: Symbol) {
+        let key = self.add_candidate(place, module, at).key();
+        self.guarded.insert(key);
+    }
+
+    /// The functions that a tainted value may reach, and those that may run code which receives one as a message.
+    pub(super) fn involved(&self) -> impl Iterator<Item = Symbol> {
+        let receiving =
+            self.code.graph.ancestors(self.receivers.iter().copied(), |edge| edge.via == Via::Call);
+        self.visited().chain(self.affected.functions.iter()).chain(Vec::from_iter(receiving.iter()))
+    }
+
+    pub(super) fn visited(&self) -> impl Iterator<Item = Symbol> {
+        self.visits.keys().copied()
+    }
+
+    /// Visits a function that gets a tainted message or is called by a library, and not by `sender` itself.
+    pub(super) fn send_to(&mut self, function: &FunctionId, sender: Symbol) {
+        self.receivers.insert(self.code.symbol(function));
+        self.enter(function, Taint::ALL, sender);
     }
 
     /// The names of the functions from a changed one up to an affected one, and from there down to `end`.
@@ -110,7 +155,7 @@ impl<'a> Search<'a> {
 
     /// Notes that a function receives a tainted message from `sender`. Its result is then tainted too.
     pub(super) fn deliver_to(&mut self, function: &FunctionId, sender: Symbol) {
-        self.enter(function, Taint::ALL, sender);
+        self.send_to(function, sender);
         let receiver = self.code.symbol(function);
         if !self.affected.functions.contains(receiver) {
             let top =
@@ -123,7 +168,7 @@ impl<'a> Search<'a> {
     pub(super) fn feed(&mut self, code: &Lasting, from: Symbol) {
         match code {
             Lasting::Callbacks(module) => self.feed_processes(module, from),
-            Lasting::Loop(function) => self.enter(function, Taint::ALL, from),
+            Lasting::Loop(function) => self.send_to(function, from),
         }
     }
 

@@ -22,6 +22,8 @@ pub(super) enum Sink {
     Waiting(FunctionId),
     /// Every process that subscribes to a topic.
     Subscribers,
+    /// The mailbox of the calling process. If that lasts, it is a holder already, because the tainted code runs in it.
+    OwnMailbox,
 }
 
 impl Sink {
@@ -58,14 +60,18 @@ impl LibraryCall<'_> {
         let unknown = || other(format!("whatever {writer} passes to {}", self.callee));
         match self.code.effect_of(self.site).unwrap_or(Effect::Unknown) {
             Effect::None if LIBRARIES.processes.signalling.contains(self.callee) => unknown(),
-            Effect::None | Effect::Read | Effect::Subscribe | Effect::Spawn | Effect::Stream => Vec::new(),
+            Effect::None
+            | Effect::Read
+            | Effect::Subscribe
+            | Effect::Spawn
+            | Effect::Stream
+            | Effect::File => Vec::new(),
             Effect::Cache if !taint.has_arguments() => Vec::new(),
             Effect::Unknown if LIBRARIES.functions.reading_settings.contains(self.callee) => Vec::new(),
             Effect::Cache | Effect::Unknown => unknown(),
             Effect::View => self.other_views(),
             Effect::Broadcast => vec![Sink::Subscribers],
             Effect::Track => vec![Sink::Subscribers, Sink::Place(Place::Tracked)],
-            Effect::File => vec![Sink::Place(Place::TemporaryFiles)],
             Effect::Session => sessions::stores(self.code).into_iter().map(Sink::of_sessions).collect(),
             Effect::Environment => other("the application environment".to_owned()),
             Effect::Table => self.tables().into_iter().map(Sink::Place).collect(),
@@ -119,9 +125,8 @@ impl LibraryCall<'_> {
 
     fn receivers(&self, destination: &Known, message: &Known) -> Vec<Sink> {
         let sender = &self.caller.id.module;
-        // A process that lasts is a holder already, because the tainted code runs in it.
         if matches!(destination, Known::OwnProcess) {
-            return Vec::new();
+            return vec![Sink::OwnMailbox];
         }
         match destination.atom() {
             Some(name) if self.is_server(name) => vec![self.server(name)],

@@ -59,14 +59,7 @@ pub(super) struct SiteFacts {
 pub(super) fn of_sites(function: &Trace, entry: Taint, facts: &[SiteFacts]) -> Vec<Taint> {
     let mut taints = Vec::<Taint>::new();
     for (site, own) in function.sites.iter().zip(facts) {
-        let is_tainted = |value: &Value| {
-            value.origins.iter().any(|origin| match *origin {
-                Origin::Parameter(number) | Origin::WholeParameter(number) => entry.has_argument(number),
-                Origin::Site(index) => {
-                    facts[index].is_source || (taints[index].has_arguments() && !facts[index].is_spawn)
-                }
-            })
-        };
+        let is_tainted = |value: &Value| is_tainted(value, entry, facts, &taints);
         let mut taint = own.edit;
         taint.control |= entry.control || is_tainted(&site.condition);
         for (number, argument) in (0..).zip(&site.arguments) {
@@ -77,6 +70,16 @@ pub(super) fn of_sites(function: &Trace, entry: Taint, facts: &[SiteFacts]) -> V
         taints.push(taint);
     }
     taints
+}
+
+/// Whether a value may differ. `taints` has those of the sites that it may come from.
+pub(super) fn is_tainted(value: &Value, entry: Taint, facts: &[SiteFacts], taints: &[Taint]) -> bool {
+    value.origins.iter().any(|origin| match *origin {
+        Origin::Parameter(number) | Origin::WholeParameter(number) => entry.has_argument(number),
+        Origin::Site(index) => {
+            facts[index].is_source || (taints[index].has_arguments() && !facts[index].is_spawn)
+        }
+    })
 }
 
 /// Whether an argument of a spawn only names the code that the new process runs. That is no input to the process, and what

@@ -24,6 +24,16 @@ struct Current<'a> {
     symbol: Symbol,
 }
 
+impl<'a> Current<'a> {
+    /// The function itself or, for a fun, the function that contains it.
+    fn enclosing(self) -> &'a FunctionId {
+        let id = &self.function.id;
+        let has_it = |named: &&Trace| named.parts.iter().any(|part| self.module[*part].id == *id);
+        let mut named = self.module.iter().filter(|function| !function.id.is_generated());
+        if id.is_generated() { named.find(has_it).map_or(id, |function| &function.id) } else { id }
+    }
+}
+
 pub(super) struct Visitor<'a> {
     code: &'a Code<'a>,
     affected: &'a Affected<'a>,
@@ -50,14 +60,12 @@ impl<'a> Visitor<'a> {
             let id = self.code.function(symbol);
             let module = self.code.traces(&id.module);
             let Some(index) = module.iter().position(|function| function.id == id) else { continue };
-            let enclosing =
-                module.iter().find(|function| !function.id.is_generated() && function.parts.contains(&index));
-            let named = enclosing.map_or(symbol, |function| self.code.symbol(&function.id));
-            self.visit(Current { module, function: &module[index], symbol }, named);
+            let current = Current { module, function: &module[index], symbol };
+            self.visit(current, self.code.symbol(current.enclosing()));
         }
     }
 
-    /// `named` is the function itself or, for a fun, the function that contains it.
+    /// `named` is the enclosing function.
     fn visit(&mut self, current: Current<'_>, named: Symbol) {
         let Current { module, function, symbol } = current;
         let id = &function.id;
@@ -211,7 +219,7 @@ impl<'a> Visitor<'a> {
             Target::Remote(callee) => {
                 let call = LibraryCall { code, module, caller, site, callee };
                 for sink in call.sinks(taint) {
-                    self.add_sink(current, sink);
+                    self.add_sink(current, site, sink);
                 }
             }
             Target::Dynamic { module, name, arity } => {
@@ -252,24 +260,32 @@ impl<'a> Visitor<'a> {
         }
     }
 
-    fn add_sink(&mut self, current: Current<'_>, sink: Sink) {
+    fn add_sink(&mut self, current: Current<'_>, site: &Site, sink: Sink) {
+        let reads_a_store = |index: usize| {
+            let test = &current.function.sites[index];
+            self.code.reads_a_store(test) || self.code.effect_of(test) == Some(Effect::Read)
+        };
+        let is_guarded =
+            || current.function.sites_behind([&site.condition], |_| true).into_iter().any(reads_a_store);
         match sink {
             Sink::Processes(module) => self.search.feed_processes(&module, current.symbol),
-            Sink::Function(function) => self.search.enter(&function, Taint::ALL, current.symbol),
+            Sink::Function(function) => self.search.send_to(&function, current.symbol),
             Sink::Waiting(function) => self.search.deliver_to(&function, current.symbol),
             Sink::Subscribers => {
                 self.search.first_broadcaster.get_or_insert(current.symbol);
             }
-            Sink::Place(place) => {
-                self.search.add_candidate(place, &current.function.id.module, current.symbol);
+            Sink::OwnMailbox => self.search.sends_to_itself = true,
+            Sink::Place(place) if is_guarded() => {
+                self.search.add_guarded_write(place, &current.function.id.module, current.symbol);
             }
+            Sink::Place(place) => self.search.add_write(place, current.enclosing().clone(), current.symbol),
         }
     }
 
     fn add_unknown_callee(&mut self, current: Current<'_>) {
         let module = &current.function.id.module;
         let place = Place::Other(format!("whatever {} calls through a variable", source_name(module)));
-        self.search.add_candidate(place, module, current.symbol);
+        self.search.add_write(place, current.enclosing().clone(), current.symbol);
     }
 }
 

@@ -30,6 +30,22 @@ pub fn is_platform(application: &str) -> bool {
     LIBRARIES.platform.contains(application)
 }
 
+/// The libraries whose jobs a hot upgrade can have retried.
+#[must_use]
+pub fn job_libraries() -> &'static [JobLibrary] {
+    &LIBRARIES.job_libraries
+}
+
+/// How a VM finds and pauses the queues of one library. `libraries.toml` describes the funs.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct JobLibrary {
+    pub application: String,
+    pub queues: String,
+    pub describe: String,
+    pub pause: String,
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Libraries {
@@ -48,6 +64,8 @@ pub(crate) struct Libraries {
     pub(crate) applications: Applications,
     pub(crate) files: Files,
     pub(crate) storage: Storage,
+    #[serde(rename = "job_library")]
+    job_libraries: Vec<JobLibrary>,
     #[serde(rename = "group")]
     pub(crate) effects: Effects,
     #[serde(rename = "write")]
@@ -116,6 +134,7 @@ pub(crate) struct Callbacks {
     pub(crate) of_processes: FunctionSet,
     pub(crate) of_stateful_modules: FunctionSet,
     pub(crate) in_servers: FunctionSet,
+    pub(crate) optional: FunctionSet,
     pub(crate) for_clients: FunctionSet,
     pub(crate) for_calls: FunctionSet,
     pub(crate) for_casts: FunctionSet,
@@ -204,12 +223,17 @@ pub(crate) struct Generated {
 pub(crate) struct Functions {
     pub(crate) pure: CallSet,
     pub(crate) impure: CallSet,
+    pub(crate) raising: CallSet,
+    pub(crate) writing_logs: CallSet,
+    pub(crate) probing: CallSet,
+    pub(crate) resetting_coverage: CallSet,
     pub(crate) logging: CallSet,
     pub(crate) reading_settings: CallSet,
     pub(crate) reading_configuration: CallSet,
     pub(crate) picking: CallSet,
     pub(crate) log_location_key: String,
     pub(crate) eager: CallSet,
+    pub(crate) without_funs: CallSet,
     pub(crate) traversal_words: Vec<String>,
     pub(crate) running_by_name: CallSet,
 }

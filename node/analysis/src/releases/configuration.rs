@@ -98,13 +98,21 @@ impl Configuration {
 
     /// Whether every boot calls this function, to evaluate the configuration or to start an application.
     pub(crate) fn is_called_by_the_boot(&self, function: &FunctionId) -> bool {
-        if function.is("start", 2) || function.is("start_phase", 3) {
-            if self.application_modules.contains(&function.module) {
-                return true;
-            }
-        } else if function.is("load", 2)
-            && self.providers.iter().any(|one| one == source_name(&function.module))
-        {
+        let starts = function.is("start", 2) || function.is("start_phase", 3);
+        (starts && self.application_modules.contains(&function.module))
+            || self.is_called_to_configure(function)
+    }
+
+    /// Whether the evaluation of the configuration may call any function of this module by name.
+    pub(crate) fn may_run_module(&self, module: &str) -> bool {
+        let name = source_name(module);
+        self.providers.iter().any(|one| one == name)
+            || contains_name(&self.runtime_script, name.rsplit('.').next().unwrap_or_default())
+    }
+
+    /// Whether the evaluation of the configuration calls this function by name.
+    pub(crate) fn is_called_to_configure(&self, function: &FunctionId) -> bool {
+        if function.is("load", 2) && self.providers.iter().any(|one| one == source_name(&function.module)) {
             return true;
         }
         // Most functions are ruled out by their name alone, which is faster than writing out their call.

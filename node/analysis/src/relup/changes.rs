@@ -1,9 +1,10 @@
 //! What the files of two releases show about a hot upgrade in one direction.
 
 use crate::holders::{Candidate, Place};
+use crate::rules::coverage::Witnesses;
 use crate::rules::loading::Load;
 use crate::rules::shapes::ShapeChange;
-use crate::rules::startup::{BootChange, StartupChange};
+use crate::rules::startup::{BootChange, BootFact, StartupChange};
 use crate::rules::work::Work;
 use relupd_release::ApplicationName;
 use relupd_release::function::FunctionId;
@@ -69,6 +70,12 @@ pub struct Changes {
     /// The `remounts` that may go on handling events until they are renewed.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub may_wait: BTreeSet<String>,
+    /// What a VM must not have run, for the changed code to have left nothing in it. `None` if no VM can show that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub witnesses: Option<Witnesses>,
+    /// The callers of a helper that cannot reach the change, although the change can reach the helper.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub bystanders: BTreeSet<FunctionId>,
 }
 
 impl Changes {
@@ -77,7 +84,55 @@ impl Changes {
         self.shapes.iter().chain(&self.outdated)
     }
 
-    /// The work that a load has to wait for.
+    /// Everything to look for in the record of the boot, beginning with the facts of `boot`. An inspection refers to them by
+    /// their position.
+    #[must_use]
+    pub fn boot_facts(&self) -> Vec<BootFact> {
+        let users = self.boot.iter().flat_map(|change| &change.users);
+        let functions =
+            BTreeSet::from_iter(users.flat_map(|users| users.keeping.iter().chain(&users.ignoring)));
+        let facts = self.boot.iter().map(|change| change.fact.clone());
+        facts.chain(functions.into_iter().cloned().map(BootFact::Ran)).collect()
+    }
+
+    /// The functions of which it matters whether they have ever run.
+    #[must_use]
+    pub fn watched_functions(&self) -> BTreeSet<FunctionId> {
+        let writers = self.holders.iter().flatten().flat_map(|candidate| &candidate.writers);
+        writers.chain(self.witnesses.iter().map(|one| &one.functions)).flatten().cloned().collect()
+    }
+
+    /// Removes the fields that format 15 does not store.
+    pub(super) fn remove_evidence(&mut self) {
+        self.witnesses = None;
+        self.bystanders.clear();
+        self.boot.iter_mut().for_each(|change| change.users = None);
+        for candidate in self.holders.iter_mut().flatten() {
+            candidate.causes.clear();
+            candidate.writers = None;
+        }
+    }
+
+    /// Whether the changed code has left nothing behind, given that these functions have never run.
+    #[must_use]
+    pub fn is_unused(&self, unrun: &BTreeSet<FunctionId>) -> bool {
+        self.witnesses.as_ref().is_some_and(|one| !one.functions.is_empty() && one.functions.is_subset(unrun))
+    }
+
+    /// The work that a load has to wait for, if it relies on the functions in `unrun` never having run.
+    #[must_use]
+    pub fn work_before_load(&self, accepted: &Accepted, unrun: &BTreeSet<FunctionId>) -> Option<Work> {
+        let mut work = self.work(accepted);
+        if let Some(witnesses) = self.witnesses.as_ref().filter(|_| self.is_unused(unrun)) {
+            let functions = &mut work.get_or_insert_default().functions;
+            for (module, names) in &witnesses.entries {
+                functions.entry(module.clone()).or_default().extend(names.iter().cloned());
+            }
+        }
+        work
+    }
+
+    /// The work in which two changed functions can meet.
     #[must_use]
     pub fn work(&self, accepted: &Accepted) -> Option<Work> {
         self.work.as_ref()?.unless_accepted(accepted)
@@ -98,7 +153,8 @@ impl Changes {
     }
 
     /// Whether the spec lists this holder, its writer, or everything that changed.
-    pub(crate) fn is_accepted(&self, candidate: &Candidate, accepted: &Accepted) -> bool {
+    #[must_use]
+    pub fn is_accepted(&self, candidate: &Candidate, accepted: &Accepted) -> bool {
         let is_listed = match &candidate.place {
             Place::Server(name) | Place::Table(name) | Place::Tables(name) | Place::Term(name) => {
                 accepted.covers(name)

@@ -8,10 +8,11 @@ use crate::diff::{library_modules, supervisors};
 use crate::graph::CallGraph;
 use crate::holders::{self, Candidate, Holders, Place};
 use crate::releases::{Program, Programs};
+use crate::rules::coverage::{self, Flags};
 use crate::rules::loading::{self, Conversion};
 use crate::rules::shapes::declared::{Shapes, UnknownRecords};
 use crate::rules::shapes::outdated;
-use crate::rules::startup::{self, StartupChange};
+use crate::rules::startup::{self, BootFact, FileReaders, StartupChange};
 use crate::rules::{Comparison, appups, connections, processes, queries, timers, versions, work};
 use relupd_release::ApplicationName;
 use relupd_release::relup::{Direction, RelupScript};
@@ -91,12 +92,7 @@ impl Changes {
             self.remounts.extend(modules);
         }
 
-        let Holders { mut candidates, losing_rows } = holders::find(comparison, &startup.readers);
-        for module in &self.conversions {
-            candidates.push(Candidate::new(Place::Server(module.clone()), module, Vec::new()));
-        }
-        self.holders = Some(candidates);
-
+        let losing_rows = self.add_holders(comparison, &startup.readers);
         self.near = processes::neighborhoods(comparison);
         self.recursive = Some(processes::recursive_functions(comparison));
         self.timed_servers = processes::servers_with_timeouts(program);
@@ -110,6 +106,30 @@ impl Changes {
         self.add_outdated_pages(&losing_rows | &connections::asking_about_new_assets(comparison));
         self.require_restart(queries::outdated(comparison));
         self.require_restart(versions::relied_on(comparison));
+    }
+
+    /// Returns the views that would lose rows.
+    fn add_holders(&mut self, comparison: Comparison<'_>, readers: &FileReaders) -> BTreeSet<String> {
+        let Holders { mut candidates, losing_rows, bystanders, users } = holders::find(comparison, readers);
+        let flags = Flags::of(comparison);
+        for candidate in &mut candidates {
+            candidate.writers.take_if(|writers| !flags.cover(writers));
+        }
+        for module in &self.conversions {
+            candidates.push(Candidate::new(Place::Server(module.clone()), module, Vec::new()));
+        }
+        for change in &mut self.boot {
+            if let BootFact::Ran(function) = &change.fact {
+                change.users = users.get(function).cloned();
+            }
+        }
+        // A conversion or an appup does more than load code, whatever has run.
+        if self.conversions.is_empty() && self.by_appup.is_empty() {
+            self.witnesses = coverage::witnesses(comparison, &flags);
+        }
+        self.holders = Some(candidates);
+        self.bystanders = bystanders;
+        losing_rows
     }
 
     fn require_restart(&mut self, causes: impl IntoIterator<Item = RestartCause>) {

@@ -47,13 +47,18 @@ impl DerivedRelup {
         analyze(releases, read, |programs| {
             let mut up = Upgrade::between(programs, appups, Direction::Up);
             let mut down = Upgrade::between(programs.reversed(), appups, Direction::Down);
-            // A holder also counts if only the other release feeds it, because it then lacks something.
             if let Some((old, new)) = up.changes.holders.take().zip(down.changes.holders.take()) {
-                up.changes.holders = Some(holders::merged(old.iter().chain(&new).cloned()));
-                down.changes.holders = Some(holders::merged(new.into_iter().chain(old)));
+                up.changes.holders = Some(holders::of_upgrade(&old, &new));
+                down.changes.holders = Some(holders::of_upgrade(&new, &old));
             }
             Self { up, down }
         })
+    }
+
+    /// Removes what a VM's evidence could settle. Only format 16 stores that.
+    pub fn remove_evidence(&mut self) {
+        self.up.changes.remove_evidence();
+        self.down.changes.remove_evidence();
     }
 
     #[must_use]

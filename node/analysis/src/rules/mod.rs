@@ -20,6 +20,7 @@
 pub(crate) mod appups;
 mod comparison;
 pub(crate) mod connections;
+pub(crate) mod coverage;
 pub(crate) mod loading;
 pub(crate) mod processes;
 pub(crate) mod queries;

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The names of functions, of any arity, by module.
-type FunctionNames = BTreeMap<String, BTreeSet<String>>;
+pub(crate) type FunctionNames = BTreeMap<String, BTreeSet<String>>;
 
 /// How the VM recognizes that work on a stack.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,7 +158,7 @@ fn receivers(comparison: Comparison<'_>, ancestors: &Ancestors) -> BTreeSet<Stri
     servers
 }
 
-fn by_module(program: &Program<'_>, functions: impl IntoIterator<Item = Symbol>) -> FunctionNames {
+pub(super) fn by_module(program: &Program<'_>, functions: impl IntoIterator<Item = Symbol>) -> FunctionNames {
     // A large release has tens of thousands, and hashing their modules is much faster than comparing them.
     let mut names = FxHashMap::<_, Vec<_>>::default();
     for symbol in functions {

@@ -1,5 +1,6 @@
 //! Collects the reasons for a restart. An upgrade without one is hot.
 
+use super::evidence::Remaining;
 use super::inputs::Inputs;
 use super::inspection::Inspection;
 use super::{conflicts, kept_state, missed_startup, summary};
@@ -10,8 +11,27 @@ use std::collections::BTreeSet;
 /// The verdict on these changes. `vm` is `None` if no VM was inspected.
 #[must_use]
 pub fn verdict_on(changes: &Changes, vm: Option<&Inspection>, accepted: &Accepted) -> UpgradeVerdict {
-    let nothing = Inspection::default();
-    let inputs = Inputs { changes, vm: vm.unwrap_or(&nothing), is_inspected: vm.is_some(), accepted };
+    let Some(vm) = vm else {
+        return decide(Inputs { changes, vm: &Inspection::default(), is_inspected: false, accepted });
+    };
+    let judge = |Remaining { changes, vm, .. }: &Remaining| {
+        decide(Inputs { changes, vm, is_inspected: true, accepted })
+    };
+    let remaining = Remaining::after_boot(changes, vm);
+    let verdict = judge(&remaining);
+    // A verdict that relies on the flags can still turn into a restart, so they are only used to avoid one, or to spare a job.
+    let is_enough = verdict.is_hot() && vm.jobs.is_empty();
+    let Some(remaining) = remaining.with_flags().filter(|_| !is_enough) else { return verdict };
+    let mut verdict = judge(&remaining);
+    if changes.is_unused(&remaining.unrun) {
+        verdict.summary.push("no changed function has run".to_owned());
+    }
+    verdict.needs_safe_point = changes.work_before_load(accepted, &remaining.unrun).is_some();
+    UpgradeVerdict { unrun: remaining.unrun, ..verdict }
+}
+
+fn decide(inputs: Inputs<'_>) -> UpgradeVerdict {
+    let Inputs { changes, accepted, .. } = inputs;
     let only_rebuilt =
         changes.loads.iter().filter(|load| load.is_rebuilt).map(|load| load.module.clone()).collect();
     let state = kept_state::find(inputs);
@@ -43,6 +63,7 @@ pub fn verdict_on(changes: &Changes, vm: Option<&Inspection>, accepted: &Accepte
         unknown_children,
         accepting_modules,
         kept: only_rebuilt,
+        unrun: BTreeSet::new(),
     }
 }
 

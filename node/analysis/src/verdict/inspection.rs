@@ -1,6 +1,7 @@
 //! What a VM holds that bears on a set of changes.
 
 use crate::holders::Place;
+use relupd_release::function::FunctionId;
 use relupd_release::verdict::Holder;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,9 @@ pub struct Inspection {
     pub views: u64,
     /// The number of channels and sockets that would reconnect.
     pub channels: u64,
+    /// The jobs that would finish first or be retried, each with whether it runs a changed module itself.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub jobs: BTreeMap<u64, bool>,
     /// The number of processes that take no system messages, by the module that they run in. Their state is unknown.
     pub opaque: BTreeMap<String, u64>,
     /// Processes and tables that did not answer in time or are too large, each described in words.
@@ -46,6 +50,9 @@ pub struct Inspection {
     pub holders: Option<BTreeSet<(Place, u64)>>,
     /// `None` if the VM has no record of its boot.
     pub boot: Option<BootRecord>,
+    /// The watched functions that have run on no VM of the app's Erlang cluster.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unrun: BTreeSet<FunctionId>,
 }
 
 /// What the record of a VM's boot says about a set of changes.

@@ -45,6 +45,7 @@ pub(super) fn find(inputs: Inputs<'_>) -> Option<KeptState> {
                 holder,
                 module: candidate.module.clone(),
                 is_process: matches!(candidate.place, Place::Server(_) | Place::Running(_)),
+                is_work: matches!(candidate.place, Place::Running(_)) && candidate.loops.is_empty(),
                 path: candidate.path.clone(),
             });
         }

@@ -1,8 +1,9 @@
 //! Combines the [`Changes`](crate::Changes) in the files with one [`Inspection`] of a VM and with the app's spec, and decides
-//! between a hot upgrade and a restart.
+//! between a hot upgrade and a restart. [`evidence`] first sets aside what the VM can disprove.
 
 mod conflicts;
 mod decide;
+mod evidence;
 mod inputs;
 mod inspection;
 mod kept_state;

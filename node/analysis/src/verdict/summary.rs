@@ -21,6 +21,7 @@ pub(super) fn of_hot_upgrade(Inputs { changes, vm, .. }: Inputs<'_>) -> Vec<Stri
     for (number, one, several) in [
         (converted, "process converts its state", "processes convert their state"),
         (vm.views, "LiveView remounts", "LiveViews remount"),
+        (vm.jobs.len() as u64, "job finishes first or is retried", "jobs finish first or are retried"),
         (vm.channels, "channel or socket reconnects", "channels or sockets reconnect"),
     ] {
         if number > 0 {

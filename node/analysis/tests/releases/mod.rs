@@ -54,6 +54,11 @@ impl Shop {
         self.versions[1].insert("releases/2/sys.config".to_owned(), text.into());
     }
 
+    pub(crate) fn set_runtime_script(&mut self, text: &str) {
+        self.versions[0].insert("releases/1/runtime.exs".to_owned(), text.into());
+        self.versions[1].insert("releases/2/runtime.exs".to_owned(), text.into());
+    }
+
     /// Appends a chunk of four bytes to each version of a module.
     pub(crate) fn add_chunk(&mut self, module: &str, name: &[u8; 4], contents: [&[u8; 4]; 2]) {
         for (files, content) in self.versions.iter_mut().zip(contents) {

@@ -4,6 +4,7 @@ use super::gates::{GateAction, Gates};
 use super::listen::{DEFAULT_DRAIN, Overlap};
 use super::window::Window;
 use crate::checks::{CheckName, CheckPolicy};
+use jiff::Timestamp;
 use relupd_release::saved;
 use relupd_release::verdict::Accepted;
 use serde::{Deserialize, Serialize};
@@ -96,7 +97,12 @@ impl UpgradePolicy {
 
     #[must_use]
     pub fn hot_options(&self) -> HotOptions {
-        HotOptions { patience: self.safe_point_patience(), is_required: self.method == MethodPolicy::Hot }
+        HotOptions {
+            patience: self.safe_point_patience(),
+            job_patience: self.progress_deadline / 2,
+            is_required: self.method == MethodPolicy::Hot,
+            rollout_began: None,
+        }
     }
 
     #[must_use]
@@ -202,8 +208,12 @@ impl HotPolicy {
 pub struct HotOptions {
     /// How long to keep trying to reach a safe point. There is always one attempt.
     pub patience: Duration,
+    /// How long to wait for a job that is in the way, and that must not be ended.
+    pub job_patience: Duration,
     /// Whether the rollout must not restart the app.
     pub is_required: bool,
+    /// A job that was killed since then is not ended again. Without it, neither is one that was ever killed.
+    pub rollout_began: Option<Timestamp>,
 }
 
 /// How to upgrade if something may keep what the old code made, although no conflict was found.

@@ -3,11 +3,12 @@
 use super::hot::HotInstaller;
 use super::safe_point::{SafePoint, with_holds};
 use crate::error::{Result, from_link};
-use crate::link::LinkError;
+use crate::link::{FailureKind, LinkError};
 use crate::root::layout::Layout;
 use crate::vm::inspection::{
-    binaries, boolean, connections, map, names, replaced_at_boot, shapes, system_loops,
+    binaries, boolean, connections, functions, map, names, replaced_at_boot, shapes, system_loops,
 };
+use crate::vm::jobs::{self, JobWait};
 use crate::vm::{Installed, after_load, install_options, millis, path};
 use relupd_analysis::{Load, Upgrade};
 use relupd_core::driver::DriverError;
@@ -16,8 +17,8 @@ use relupd_core::spec::{HotOptions, HotPolicy};
 use relupd_host::files::{AtPath as _, PathError, blocking, ensure_directory, remove_tree};
 use relupd_release::ApplicationName;
 use relupd_release::terms::{Term, external, to_file};
+use relupd_release::verdict::{Holders, UpgradeVerdict};
 use relupd_sys::durable;
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -32,20 +33,22 @@ impl HotInstaller {
         options: HotOptions,
     ) -> Result<()> {
         let hot = self.settings.hot.for_rollout(options.is_required);
-        let mut kept = BTreeSet::new();
+        let (mut verdict, mut jobs) = (UpgradeVerdict::default(), None);
         if !self.vm.has_begun(operation).await.map_err(|error| from_link(what, error))? {
-            let verdict = self.hot_checks.inspect(&upgrade.changes, &hot).await?;
-            if !verdict.is_hot() {
-                return Err(DriverError::NeedsRestart { reason: verdict.details().into() });
+            verdict = self.hot_verdict(upgrade, &hot).await?;
+            if self.await_jobs(what, jobs_to_clear(upgrade, &verdict, &hot, options), options).await? {
+                // A job that has finished meanwhile may have left a holder.
+                verdict = self.hot_verdict(upgrade, &hot).await?;
+                jobs = jobs_to_clear(upgrade, &verdict, &hot, options);
             }
-            kept = verdict.kept;
             let corrupt = || DriverError::NeedsRestart { reason: "the derived relup is corrupt".into() };
             let script = upgrade.script().ok_or_else(corrupt)?;
             let (layout, pair) = (self.root.layout.clone(), [from, to].map(Clone::clone));
             blocking(what, move || write_relup(&layout, &pair, script)).await?;
         }
-        let safe_point = self.safe_point(upgrade, options.patience).await;
-        let job = self.job([from, to], upgrade, &kept, safe_point.as_ref(), &hot);
+        let safe_point = self.safe_point(upgrade, &verdict, options.patience).await;
+        let job = self.job([from, to], upgrade, &verdict, safe_point.as_ref(), &hot);
+        let job = map(job.into_iter().chain(jobs.map(|jobs| ("jobs", jobs))));
         let installing = self.vm.install_derived(operation, job, self.settings.timeouts.install);
         let installed = if safe_point.is_some_and(|point| point.is_behind_proxy) {
             Box::pin(with_holds(&self.vm, &self.instance.traffic, installing)).await
@@ -71,26 +74,57 @@ impl HotInstaller {
         }
     }
 
-    async fn safe_point(&self, upgrade: &Upgrade, patience: Duration) -> Option<SafePoint> {
-        let work = upgrade.changes.work(&self.settings.hot.accepted())?;
+    async fn hot_verdict(&self, upgrade: &Upgrade, hot: &HotPolicy) -> Result<UpgradeVerdict> {
+        let verdict = self.hot_checks.inspect(&upgrade.changes, hot).await?;
+        if verdict.is_hot() {
+            Ok(verdict)
+        } else {
+            Err(DriverError::NeedsRestart { reason: verdict.details().into() })
+        }
+    }
+
+    /// Returns whether any job was in the way.
+    async fn await_jobs(&self, what: &'static str, jobs: Option<Term>, options: HotOptions) -> Result<bool> {
+        let Some(jobs) = jobs else { return Ok(false) };
+        match self.vm.await_jobs(jobs, options.job_patience + self.settings.timeouts.install).await {
+            // A VM that an earlier relupd has started has reported its jobs like any other process.
+            Ok(JobWait::Idle) | Err(LinkError::Failed(_, FailureKind::OlderLink)) => Ok(false),
+            Ok(JobWait::Paused) => Ok(true),
+            Ok(JobWait::NeedsRestart(reason)) => Err(DriverError::NeedsRestart { reason: reason.into() }),
+            Ok(JobWait::Blocked(reason)) => Err(DriverError::refused(
+                what,
+                reason,
+                "deploy again once it has finished, or with --restart",
+            )),
+            Err(error) => Err(from_link(what, error)),
+        }
+    }
+
+    async fn safe_point(
+        &self,
+        upgrade: &Upgrade,
+        verdict: &UpgradeVerdict,
+        patience: Duration,
+    ) -> Option<SafePoint> {
+        let work = upgrade.changes.work_before_load(&self.settings.hot.accepted(), &verdict.unrun)?;
         let is_behind_proxy = matches!(self.instance.traffic.follow_or_warn().await, Ok(Some(_)));
         Some(SafePoint { work, patience, is_behind_proxy })
     }
 
-    /// The argument of `relupd_upgrade:install/1`.
+    /// The keys of `relupd_upgrade:job()` that describe the load itself.
     fn job(
         &self,
         [from, to]: [&ReleaseVersion; 2],
         upgrade: &Upgrade,
-        kept: &BTreeSet<String>,
+        verdict: &UpgradeVerdict,
         safe_point: Option<&SafePoint>,
         hot: &HotPolicy,
-    ) -> Term {
+    ) -> Vec<(&'static str, Term)> {
         let (changes, timeouts) = (&upgrade.changes, &self.settings.timeouts);
         let layout = &self.root.layout;
         let (old, new) = (layout.tree(from), layout.tree(to));
         let (kept, loads): (Vec<&Load>, Vec<_>) =
-            changes.loads.iter().partition(|load| kept.contains(&load.module));
+            changes.loads.iter().partition(|load| verdict.kept.contains(&load.module));
         let file = |load: &Load| vec![Term::atom(&load.module), path(&new.root().join(&load.path))];
         let previous = |load: &Load| {
             load.previous.as_ref().map_or(Term::atom("none"), |file| path(&old.root().join(file)))
@@ -121,11 +155,28 @@ impl HotInstaller {
             ("children", binaries(&hot.restart_children)),
             ("after_load", after_load(hot.after_load.as_ref())),
             ("boot", replaced_at_boot(changes)),
+            ("unrun", functions(&verdict.unrun)),
+            (
+                "keeps_state",
+                boolean(!changes.by_appup.is_empty() || verdict.holders != Some(Holders::default())),
+            ),
             ("without_funs", names(without_funs.map(|load| &load.module))),
         ];
         let work = safe_point.map(|point| ("work", point.to_term(changes, hot)));
-        map(job.into_iter().chain(work).chain(connections(changes, &hot.accepted())))
+        job.into_iter().chain(work).chain(connections(changes, &hot.accepted())).collect()
     }
+}
+
+fn jobs_to_clear(
+    Upgrade { changes, .. }: &Upgrade,
+    verdict: &UpgradeVerdict,
+    hot: &HotPolicy,
+    options: HotOptions,
+) -> Option<Term> {
+    let since = options.rollout_began.map_or(0, |began| began.as_second());
+    let limits = [("patience", millis(options.job_patience)), ("since", Term::Integer(since.into()))];
+    let description = jobs::description(changes, &hot.accepted(), changes.is_unused(&verdict.unrun))?;
+    Some(map(description.into_iter().chain(limits)))
 }
 
 fn tuples(all: impl Iterator<Item = Vec<Term>>) -> Term {

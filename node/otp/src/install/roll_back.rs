@@ -77,7 +77,8 @@ impl Restorer {
                 .await
                 .ok_or_warn("cannot restore the app's working files before the rollback");
             // The failed release is serving meanwhile, so there is only one attempt at a safe point.
-            let options = HotOptions { patience: Duration::ZERO, ..transition.hot };
+            let options =
+                HotOptions { patience: Duration::ZERO, job_patience: Duration::ZERO, ..transition.hot };
             self.hot.install_relup(WHAT, &operation, [&transition.to.version, from], options).await?;
         }
         if observed.permanent_version() != Some(from) || !matches!(observed.condition, Condition::Clean) {

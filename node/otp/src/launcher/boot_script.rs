@@ -84,18 +84,24 @@ fn apply(module: &str, function: &str, arguments: Vec<Term>) -> Term {
     Term::Tuple(vec![Term::atom("apply"), Term::Tuple(call)])
 }
 
+fn load((name, code): (&str, &[u8])) -> Term {
+    apply("erlang", "load_module", vec![Term::atom(name), Term::Binary(code.to_vec())])
+}
+
 /// `file:eval/1` returns its errors, and `init` ignores the result, so the hook cannot stop the boot.
 fn with_additions(script: &Term, additions: Additions<'_>) -> Option<Term> {
     let [tag, id, instructions] = script.as_tuple()? else { return None };
     let hook = additions.hook.map(|hook| apply("file", "eval", vec![Term::string(hook)]));
     let mut all = Vec::new();
     if additions.has_tls {
-        for (name, code) in modules::of_distribution() {
-            all.push(apply("erlang", "load_module", vec![Term::atom(name), Term::Binary(code.to_vec())]));
-        }
+        all.extend(modules::of_distribution().map(load));
     }
     for instruction in instructions.as_list()? {
         all.push(instruction.clone());
+        if hook.is_some() && *instruction == Term::Tuple(vec![Term::atom("kernel_load_completed")]) {
+            all.extend(modules::of_coverage().map(load));
+            all.push(apply(modules::COVERAGE, "enable", Vec::new()));
+        }
         if started_by(instruction).is_some_and(|application| AFTER.contains(&application)) {
             all.extend(hook.clone());
         }

@@ -8,8 +8,10 @@ use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::path::Path;
 
+pub(super) const COVERAGE: &str = "relupd_coverage";
+
 /// Compiled from the `.erl` files in the same directory.
-const MODULES: [(&str, &[u8]); 40] = [
+const MODULES: [(&str, &[u8]); 41] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
@@ -32,6 +34,7 @@ const MODULES: [(&str, &[u8]); 40] = [
     ("relupd_pause", include_bytes!("../vm/relupd_pause.beam")),
     ("relupd_hold", include_bytes!("../vm/relupd_hold.beam")),
     ("relupd_holders", include_bytes!("../vm/relupd_holders.beam")),
+    ("relupd_jobs", include_bytes!("../vm/relupd_jobs.beam")),
     ("relupd_waits", include_bytes!("../vm/relupd_waits.beam")),
     ("relupd_work", include_bytes!("../vm/relupd_work.beam")),
     ("relupd_sources", include_bytes!("../vm/relupd_sources.beam")),
@@ -39,7 +42,7 @@ const MODULES: [(&str, &[u8]); 40] = [
     ("relupd_safe_point", include_bytes!("../vm/relupd_safe_point.beam")),
     ("relupd_connections", include_bytes!("../vm/relupd_connections.beam")),
     ("relupd_renewal", include_bytes!("../vm/relupd_renewal.beam")),
-    ("relupd_tmp", include_bytes!("../vm/relupd_tmp.beam")),
+    (COVERAGE, include_bytes!("../vm/relupd_coverage.beam")),
     ("relupd_inspect", include_bytes!("../vm/relupd_inspect.beam")),
     ("relupd_convert", include_bytes!("../vm/relupd_convert.beam")),
     ("relupd_load", include_bytes!("../vm/relupd_load.beam")),
@@ -61,6 +64,11 @@ pub(super) fn of_distribution() -> impl Iterator<Item = (&'static str, &'static 
     MODULES.into_iter().filter(|(name, _)| ["relupd_cluster", "relupd_plain_dist"].contains(name))
 }
 
+/// Returns the module that has to run before the app's modules load, to have them record which functions run.
+pub(super) fn of_coverage() -> impl Iterator<Item = (&'static str, &'static [u8])> {
+    MODULES.into_iter().filter(|(name, _)| *name == COVERAGE)
+}
+
 /// The link's modules, which connect the VM to the daemon. The VM inherits the open files and keeps them, because
 /// `init:restart` evaluates its command line again.
 pub(super) struct LinkCode {
@@ -75,7 +83,7 @@ impl LinkCode {
         let modules = MODULES.iter().map(|(name, code)| Ok((*name, sealed(name, code)?)));
         let modules: Vec<_> = modules.collect::<io::Result<_>>().map_err(unprepared)?;
         let hook = format!(
-            "{},relupd_collector:booting(),catch relupd_cluster:await_peers(),relupd_boot:start([{}]),\
+            "{},relupd_collector:booting(),relupd_coverage:start(),catch relupd_cluster:await_peers(),relupd_boot:start([{}]),\
              relupd_releases:show_own().\n",
             loading(&modules),
             Vec::from_iter(platform_applications()).join(",")

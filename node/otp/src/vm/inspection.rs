@@ -1,6 +1,7 @@
 //! The request for an inspection of the VM (`relupd_inspect`), and its response.
 
 use super::answers::{as_name, as_text, atoms};
+use super::jobs;
 use relupd_analysis::{
     BootFact, BootRecord, Candidate, Changes, Funs, HeldFun, HeldShape, Inspection, Load, Place, Shape,
     ShapeChange, Store, platform_applications,
@@ -60,7 +61,7 @@ pub(super) fn request(changes: &Changes, hot: &HotPolicy) -> Term {
         .chain(starters)
         .chain(servers);
     let facts =
-        (0..).zip(&changes.boot).map(|(id, one)| Term::Tuple(vec![Term::Integer(id), fact(&one.fact)]));
+        (0..).zip(changes.boot_facts()).map(|(id, one)| Term::Tuple(vec![Term::Integer(id), fact(&one)]));
     let recursive = changes.recursive.as_ref().map(|recursive| ("recursive", functions(recursive)));
     let uninterruptible = changes.uninterruptible.as_ref().map(|servers| ("uninterruptible", names(servers)));
     let request = [
@@ -74,6 +75,8 @@ pub(super) fn request(changes: &Changes, hot: &HotPolicy) -> Term {
         ("kept_funs", loaded(|funs| funs.kept_one_changed)),
         ("changed_funs", loaded(|funs| funs.any_changed)),
         ("timed", names(&changes.timed_servers)),
+        ("functions", functions(&changes.watched_functions())),
+        ("bystanders", functions(&changes.bystanders)),
         // Only the VMs that 0.6.0 started need these two.
         ("names_holders", boolean(true)),
         ("names_listers", boolean(true)),
@@ -83,11 +86,12 @@ pub(super) fn request(changes: &Changes, hot: &HotPolicy) -> Term {
         .chain(recursive)
         .chain(uninterruptible)
         .chain(changes.holders.as_deref().map(|all| ("holders", candidates(all))))
+        .chain(jobs::description(changes, &hot.accepted(), false).map(|keys| ("jobs", map(keys))))
         .chain(connections(changes, &hot.accepted())))
 }
 
 /// A list of `relupd_holders:candidate()`.
-fn candidates(all: &[Candidate]) -> Term {
+pub(super) fn candidates<'c>(all: impl IntoIterator<Item = &'c Candidate>) -> Term {
     let described = |Candidate { place, functions, finite, .. }: &Candidate| match place {
         Place::Table(name) => Some(tagged("table", [Term::atom(name)])),
         Place::Tables(name) => Some(tagged("tables", [Term::atom(name)])),
@@ -98,10 +102,9 @@ fn candidates(all: &[Candidate]) -> Term {
         }
         Place::Dictionary(key) => Some(tagged("dictionary", [Term::atom(key)])),
         Place::Tracked => Some(Term::atom("tracked")),
-        Place::TemporaryFiles => Some(Term::atom("temporary_files")),
-        Place::Server(_) | Place::Other(_) => None,
+        Place::Server(_) | Place::Other(_) | Place::TemporaryFiles => None,
     };
-    Term::List(all.iter().filter_map(described).collect())
+    Term::List(all.into_iter().filter_map(described).collect())
 }
 
 fn existing(kind: &str, name: String) -> Option<Place> {
@@ -113,7 +116,6 @@ fn existing(kind: &str, name: String) -> Option<Place> {
         "running" => Some(Place::Running(name)),
         "dictionary" => Some(Place::Dictionary(name)),
         "tracked" => Some(Place::Tracked),
-        "temporary_files" => Some(Place::TemporaryFiles),
         _ => None,
     }
 }
@@ -245,6 +247,9 @@ fn add(
         ("unconvertible", [module]) => seen.unconvertible.extend([as_name(module)?]),
         ("old_code", [module]) => seen.old_code.extend([as_name(module)?]),
         ("unknown_child", [child]) => seen.unknown_children.push(as_text(child)?),
+        ("job", [id, conflict]) => {
+            *seen.jobs.entry(id.as_u64()?).or_default() |= conflict.as_atom()? == "module"
+        }
         ("view", []) => seen.views = count,
         ("channel", []) => seen.channels = count,
         ("listed_by", [id, module]) => {
@@ -268,6 +273,9 @@ fn add(
         }
         ("holder", [kind, name]) => {
             seen.holders.get_or_insert_default().insert((existing(kind.as_atom()?, as_name(name)?)?, count));
+        }
+        ("unrun", [module, name, arity]) => {
+            seen.unrun.insert(FunctionId::new(&as_name(module)?, &as_name(name)?, arity.as_u64()?));
         }
         ("waiting_at_boot", [module]) => record.waiting.extend([as_name(module)?]),
         // Only the daemons of 0.6.0 need this.

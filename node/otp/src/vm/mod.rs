@@ -3,6 +3,7 @@
 
 pub(crate) mod answers;
 pub(crate) mod inspection;
+pub(crate) mod jobs;
 pub(crate) mod old_code;
 
 pub(super) use answers::{

@@ -226,7 +226,7 @@ request_events() ->
 %% A primary filter that leaves every event to the others. Logger would remove a filter that raises.
 -spec log(logger:log_event(), counters:counters_ref()) -> ignore.
 log(#{level := Level} = Event, Counters) when Level =:= error; Level =:= critical; Level =:= alert; Level =:= emergency ->
-    try count_error(Event, Counters) catch _:_ -> ok end,
+    try relupd_jobs:is_about_ended(Event) orelse count_error(Event, Counters) catch _:_ -> ok end,
     ignore;
 log(_Event, _Counters) ->
     ignore.

@@ -1,14 +1,13 @@
 %% Says which candidates for a holder exist. The daemon finds the candidates in the code, and counts the servers itself.
 -module(relupd_holders).
--export([find/2, frames/1, on_stack/3]).
+-export([find/2, frames/2, on_stack/3]).
 -export_type([candidate/0, frames/0]).
 
 -type candidate() :: {table | tables | term | dictionary | connections, atom()}
                    | {running, module(), Functions :: [atom()], Finite :: [atom()]}
-                   | tracked
-                   | temporary_files.
--type holder() :: {holder, table | tables | term | dictionary | connections | running | tracked | temporary_files, atom()}.
--opaque frames() :: #{{module(), atom()} => true}.
+                   | tracked.
+-type holder() :: {holder, table | tables | term | dictionary | connections | running | tracked, atom()}.
+-opaque frames() :: {Tainted :: #{{module(), atom()} => true}, Bystanders :: #{mfa() => true}}.
 
 %% One finding for each table, term and connection. The processes in Replaced take their tables with them.
 -spec find([candidate()], Replaced :: #{pid() => term()}) -> [{holders} | holder() | {waiting_at_boot, module()}].
@@ -22,7 +21,6 @@ find(All, Replaced) ->
         ++ [{holder, dictionary, Name} || Name <- in_dictionaries([Name || {dictionary, Name} <- Candidates], Replaced)]
         ++ [{holder, connections, Module} || Module <- connections([Module || {connections, Module} <- Candidates], Replaced)]
         ++ [{holder, tracked, all} || lists:member(tracked, Candidates), _Pid <- tracked(Replaced)]
-        ++ [{holder, temporary_files, all} || lists:member(temporary_files, Candidates), relupd_tmp:has_files()]
         ++ [{waiting_at_boot, Module} || {running, Module, _, Finite} <- Candidates,
                                          lists:any(fun(Name) -> relupd_boot:was_waiting_in(Module, Name) end, Finite)].
 
@@ -61,12 +59,21 @@ connections(Modules, Replaced) ->
 using(Modules, Pids) ->
     [Pid || {Pid, _Kind} <- relupd_connections:find(Pids, #{remounts => Modules, outdated => []})].
 
--spec frames([candidate()]) -> frames().
-frames(Candidates) ->
-    maps:from_keys([{Module, Name} || {running, Module, Functions, _} <- Candidates, Name <- [unknown | Functions]], true).
+-spec frames([candidate()], Bystanders :: [mfa()]) -> frames().
+frames(Candidates, Bystanders) ->
+    {maps:from_keys([{Module, Name} || {running, Module, Functions, _} <- Candidates, Name <- [unknown | Functions]], true),
+     maps:from_keys(Bystanders, true)}.
 
 %% After a tail call into a library, only a closure is left. Its function is unknown, like those of a stack that is too large.
 -spec on_stack(Stack :: [mfa()], Closures :: [module()], frames()) -> [holder()].
-on_stack(Stack, Closures, Frames) ->
-    Functions = [{Module, Name} || {Module, Name, _} <- Stack] ++ [{Module, unknown} || Module <- Closures, not lists:keymember(Module, 1, Stack)],
-    [{holder, running, Module} || {Module, _} = Function <- Functions, is_map_key(Function, Frames)].
+on_stack(Stack, Closures, {Tainted, _Bystanders} = Frames) ->
+    Functions = [{Module, Name} || not is_bystander(lists:reverse(Stack), Frames), {Module, Name, _} <- Stack]
+        ++ [{Module, unknown} || Module <- Closures, not lists:keymember(Module, 1, Stack)],
+    [{holder, running, Module} || {Module, _} = Function <- Functions, is_map_key(Function, Tainted)].
+
+%% Whether code that cannot reach the change has called the outermost function that the change can reach.
+is_bystander(OutermostFirst, {Tainted, Bystanders}) ->
+    case lists:splitwith(fun({Module, Name, _}) -> not is_map_key({Module, Name}, Tainted) end, OutermostFirst) of
+        {[_ | _] = Callers, [_ | _]} -> is_map_key(relupd_boot:enclosing(lists:last(Callers)), Bystanders);
+        _ -> false
+    end.

@@ -37,6 +37,10 @@
                      outdated => [relupd_terms:shape()],
                      uninterruptible => [module()],
                      holders => [relupd_holders:candidate()],
+                     bystanders => [mfa()],
+                     jobs => relupd_jobs:description(),
+                     %% The functions of which it matters whether they have ever run.
+                     functions => [mfa()],
                      atom() => term()}.
 %% What was found, and how often.
 -type tally() :: #{tuple() => pos_integer()}.
@@ -59,6 +63,8 @@
                   %% The processes that the upgrade replaces anyway.
                   replaced :: #{pid() => view | channel | child},
                   holder_frames :: relupd_holders:frames(),
+                  %% The processes of jobs, each with its job and with what puts it in the way. The load waits for such a job.
+                  jobs :: #{pid() => {pid(), relupd_jobs:rules()}},
                   until :: integer()}).
 
 -spec observe(request()) -> [{tuple(), pos_integer()}].
@@ -73,10 +79,14 @@ observe(#{changed := Changed, watched := Watched, children := Names, shapes := S
         ++ relupd_boot:evidence(Boot)
         ++ relupd_boot:listers(Boot)
         ++ relupd_tables:stored(Shapes, Platform),
+    %% A job that starts in between must not be taken for another process.
+    Pids = erlang:processes(),
     Context = context(Request, Children, lists:usort(OldFuns ++ KeptFuns)),
     Holders = [One || #{holders := Candidates} <- [Request], One <- relupd_holders:find(Candidates, Context#context.replaced)],
-    Tally = sample([{Pid, first} || Pid <- erlang:processes(), Pid =/= self()], 1, Context, add(Holders ++ Found, #{})),
-    maps:to_list(add(in_tables(Context), Tally)).
+    Tally = sample([{Pid, first} || Pid <- Pids, Pid =/= self()], 1, Context, add(Holders ++ Found, #{})),
+    InTables = in_tables(Context),
+    Unrun = [{unrun, Module, Name, Arity} || {Module, Name, Arity} <- relupd_coverage:unrun(maps:get(functions, Request, []), ?PATIENCE_MS)],
+    maps:to_list(add(Unrun ++ InTables, Tally)).
 
 context(#{changed := Changed, watched := Watched, shapes := Shapes, loops := Loops, platform := Platform,
           near := Near, changed_funs := ChangedFuns, timed := Timed} = Request, Children, Funs) ->
@@ -97,8 +107,15 @@ context(#{changed := Changed, watched := Watched, shapes := Shapes, loops := Loo
              uninterruptible = maps:get(uninterruptible, Request, all),
              timed = Set(Timed),
              replaced = maps:from_list(relupd_connections:find(Request) ++ Restarted),
-             holder_frames = relupd_holders:frames(maps:get(holders, Request, [])),
+             holder_frames = relupd_holders:frames(maps:get(holders, Request, []), maps:get(bystanders, Request, [])),
+             jobs = jobs(Request),
              until = relupd_sys:now_ms() + ?TOTAL_MS}.
+
+jobs(#{jobs := Description}) ->
+    Rules = relupd_jobs:rules(Description),
+    maps:map(fun(_Pid, Job) -> {Job, Rules} end, relupd_jobs:processes(Description));
+jobs(#{}) ->
+    #{}.
 
 search_for([], [], _Near) -> none;
 search_for(Shapes, Funs, Near) -> relupd_terms:search(Shapes, Funs, Near).
@@ -121,7 +138,7 @@ in_batches(Pending, IsLast, Context, Again, Tally) ->
     Responsive = responsive(Suspects, Context),
     Looks = [case is_map_key(Pid, Responsive) of
                  true -> {[], {ask, Process#{kind := server}}};
-                 false -> look(Process, Before, IsLast, Context)
+                 false -> look_unless_job(Process, Before, IsLast, Context)
              end || {#{pid := Pid} = Process, Before} <- Described],
     Found = [One || {Some, _Next} <- Looks, One <- Some] ++ in_states([Process || {_, {ask, Process}} <- Looks], Context),
     in_batches(Later, IsLast, Context, [Next || {_, {again, Next}} <- Looks] ++ Again, add(Found, Tally)).
@@ -173,6 +190,12 @@ may_matter(Pid, #context{search = none, watched = Watched, replaced = Replaced})
     is_map_key(Pid, Replaced) orelse not relupd_sys:is_idle(Pid);
 may_matter(_Pid, _Context) ->
     true.
+
+look_unless_job(#{pid := Pid} = Process, Before, IsLast, #context{jobs = Jobs} = Context) ->
+    case [{job, erlang:phash2(Job), relupd_jobs:conflict(Pid, Rules)} || #{Pid := {Job, Rules}} <- [Jobs]] of
+        [{job, _Id, Conflict}] = Found when Conflict =/= none -> {Found, done};
+        _ -> look(Process, Before, IsLast, Context)
+    end.
 
 %% What one look at a process shows, and what to do with it next.
 look(#{pid := Pid} = Process, _Before, _IsLast, #context{replaced = Replaced}) when is_map_key(Pid, Replaced) ->

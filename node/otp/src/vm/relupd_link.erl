@@ -249,6 +249,7 @@ work(Operation, {install, Version, Options, Modules, Limit}) ->
     installing(Version),
     persistent_term:put({?MODULE, has_run_appups}, true),
     relupd_boot:replaced(unknown),
+    relupd_coverage:lose(),
     Before = whole_environment(),
     Ran = running(),
     Children = relupd_processes:children(Modules),
@@ -299,6 +300,8 @@ whole_environment() ->
                                || {Application, _, Version} <- lists:sort(application:loaded_applications())])).
 
 %% The rest changes nothing, or leads to the same state however often it is asked for.
+query({await_jobs, Description}) ->
+    relupd_jobs:await(Description);
 %% Without sasl there is no handler, and nothing that it could believe.
 query(releases) ->
     case has_sasl() of

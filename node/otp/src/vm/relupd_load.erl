@@ -7,6 +7,8 @@
 -define(LEAVE_MS, 2000).
 -define(POLL_MS, 10).
 -define(PATIENCE_MS, 5000).
+%% For the peers to say what they have run, while requests wait.
+-define(PEERS_MS, 1000).
 
 -type job() :: #{%% Each module with its new file, and its old one if it has any.
                  loads := [{module(), file:filename(), file:filename() | none}],
@@ -27,6 +29,10 @@
                  %% The modules whose funs nothing can keep.
                  without_funs := [module()],
                  boot := [{relupd_boot:fact(), [mfa()]}] | unknown,
+                 %% The functions that must never have run.
+                 unrun => [mfa()],
+                 %% Whether anything may outlive the load that the old code has made.
+                 keeps_state => boolean(),
                  %% Without this, the code is loaded at once.
                  work => relupd_work:work(),
                  atom() => term()}.
@@ -99,12 +105,20 @@ switch(Finish, Suspended, #{is_downgrade := true} = Job) ->
 measured(Paused, {ok, Took}) -> {ok, Paused#{code_change_time => Took, longest_code_change => Took}};
 measured(_Paused, Failure) -> Failure.
 
-finish(Point, Prepared, #{paths := Paths} = Job) ->
+finish(Point, Prepared, Job) ->
+    Unrun = maps:get(unrun, Job, []),
     relupd_safe_point:enter(Point, fun() ->
-        _ = [persistent_term:put({?MODULE, without_old_funs, Module}, false) || Module <- modules(Job)],
-        lists:foreach(fun({Application, Directory}) -> code:replace_path(Application, Directory) end, Paths),
-        code:finish_loading(Prepared)
+        case Unrun -- relupd_coverage:unrun(Unrun, ?PEERS_MS) of
+            [] -> replace(Prepared, Job);
+            [Function | _] -> {error, {has_run, Function}}
+        end
     end).
+
+replace(Prepared, #{paths := Paths} = Job) ->
+    _ = [persistent_term:put({?MODULE, without_old_funs, Module}, false) || Module <- modules(Job)],
+    lists:foreach(fun({Application, Directory}) -> code:replace_path(Application, Directory) end, Paths),
+    relupd_coverage:save(modules(Job)),
+    code:finish_loading(Prepared).
 
 go_back(Reached, Suspended, Path, Job, {_Kind, Reason} = Outcome) ->
     _ = code:get_path() =:= Path orelse code:set_path(Path),
@@ -118,6 +132,7 @@ go_back(Reached, Suspended, Path, Job, {_Kind, Reason} = Outcome) ->
     end.
 
 reload_old(#{loads := Loads} = Job) ->
+    relupd_coverage:lose(),
     Previous = [{Module, Old} || {Module, _New, Old} <- Loads, Old =/= none],
     try prepare(Previous) of
         Prepared ->
@@ -139,6 +154,8 @@ describe({missed, _Point} = Missed, _IsDowngrade) ->
     Missed;
 describe({unconverted, Module}, _IsDowngrade) ->
     {restart, ["code_change of ", name(Module), " did not convert the state"]};
+describe({error, {has_run, Function}}, _IsDowngrade) ->
+    {restart, [relupd_work:function(Function), " may have run since the VM was inspected"]};
 describe({error, [{Module, Why} | _]}, _IsDowngrade) ->
     {restart, ["cannot load ", name(Module), ": ", atom_to_list(Why)]}.
 
@@ -171,6 +188,10 @@ follow_up(Suspended, Connections, Measured, #{kept := Kept, has_new_assets := Ha
     Urgent = Connections ++ urgent_connections(Job),
     relupd_renewal:suspend(Urgent),
     relupd_renewal:renew_when_connected(Connecting, Job),
+    case maps:get(keeps_state, Job, true) of
+        true -> relupd_coverage:lose();
+        false -> relupd_coverage:lose_if_in_use(modules(Job), WithoutFuns)
+    end,
     All = maps:merge_with(fun(_Key, One, Other) -> max(One, Other) end, Measured#{errors => Errors ++ Late ++ Slipped}, Resumed),
     All#{suspended_connections => {Urgent, Guard}}.
 
@@ -196,7 +217,9 @@ reload_assets(Endpoint) ->
 remove(#{removes := Removes} = Job) ->
     _ = wait(fun() -> move(Job) =:= [] end),
     _ = Removes =/= [] andalso wait(fun() -> relupd_processes:lingering(modules(Job)) =:= [] end),
-    lists:foreach(fun code:delete/1, Removes).
+    relupd_coverage:save(Removes),
+    lists:foreach(fun code:delete/1, Removes),
+    relupd_coverage:lose_if_in_use(Removes, []).
 
 %% After a system message, a special process continues in the current code. Returns the processes that were in old code.
 move(#{loops := Loops} = Job) ->

@@ -7,7 +7,7 @@
 %% The VM cuts a term off at 100,000 characters.
 -define(MAX_WHOLE_BYTES, 100000).
 
-%% All functions that the process is in, and the modules of the closures that they hold.
+%% All functions that the process is in, the innermost first, and the modules of the closures that they hold.
 -spec read(pid()) -> {Frames :: [mfa()], Closures :: [module()]} | too_large.
 read(Pid) ->
     case text(Pid) of
@@ -16,7 +16,7 @@ read(Pid) ->
         Text ->
             Frames = matches(Text, "(?m)^(?:Program counter:|0x\\w+ Return addr) 0x\\w+ \\('?(.+?)'?:'?(.+?)'?/(\\d+) \\+ \\d+\\)$"),
             {[{Module, Name, binary_to_integer(Arity)} || [M, F, Arity] <- Frames, Module <- atom(M), Name <- atom(F)],
-             [Module || [M] <- matches(Text, "#Fun<'?([^>]+?)'?\\.\\d+\\.\\d+>"), Module <- atom(M)]}
+             [Module || [M] <- lists:usort(matches(Text, "#Fun<'?([^>]+?)'?\\.\\d+\\.\\d+>")), Module <- atom(M)]}
     end.
 
 %% False only if the stack, and so the state of a server, certainly contains none of these texts.
@@ -34,7 +34,7 @@ text(Pid) ->
     end.
 
 matches(Text, Pattern) ->
-    case re:run(Text, Pattern, [global, {capture, all_but_first, binary}]) of {match, All} -> lists:usort(All); nomatch -> [] end.
+    case re:run(Text, Pattern, [global, {capture, all_but_first, binary}]) of {match, All} -> All; nomatch -> [] end.
 
 %% A string on the stack can look like anything.
 atom(Name) ->

@@ -18,11 +18,14 @@
                  configurations := [file:filename()],
                  protocols := [file:filename()],
                  children := [binary()],
+                 jobs => relupd_jobs:description(),
                  after_load => relupd_reload:expression(),
                  atom() => term()}.
 
 %% The job also has the keys of relupd_load:job().
 -spec install(job()) -> relupd_load:outcome().
+install(#{jobs := Jobs} = Job) ->
+    relupd_jobs:end_for(Jobs, fun() -> install(maps:remove(jobs, Job)) end);
 install(#{version := Version, options := Options, directory := Directory, by_appup := ByAppup} = Job) ->
     true = register(?MODULE, self()),
     Began = erlang:monotonic_time(microsecond),

@@ -1,6 +1,6 @@
 %% Tells from its stack whether a process is in the middle of work that could run two versions of the code.
 -module(relupd_work).
--export([rules/2, refresh/3, working/1, describe/1, depth/0]).
+-export([rules/2, refresh/3, working/1, describe/1, function/1, depth/0]).
 -export_type([work/0, rules/0, look/0, looks/0]).
 
 %% The VM reports no more frames than this without also printing the terms on the stack.
@@ -198,6 +198,8 @@ activity(#{state := {working, unreadable}, origin := {Module, _, _}}) ->
 activity(#{origin := {Module, _, _}}) ->
     ["running ", relupd_sys:source_name(Module)].
 
+%% A function as the source names it.
+-spec function(mfa()) -> unicode:chardata().
 function(Frame) ->
     {Module, Name, Arity} = relupd_boot:enclosing(Frame),
     Separator = case atom_to_list(Module) of "Elixir." ++ _ -> "."; _ -> ":" end,

@@ -2,6 +2,7 @@
 
 use super::reason::{Reason, RestartCause};
 use super::words::{count, first_few};
+use crate::function::FunctionId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -28,6 +29,9 @@ pub struct UpgradeVerdict {
     /// The value of `safe_modules` that would accept the holders which no VM can look for. It is empty if there are none.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub accepting_modules: BTreeSet<String>,
+    /// The functions that have never run, if the verdict relies on that. The load checks them again.
+    #[serde(skip)]
+    pub unrun: BTreeSet<FunctionId>,
 }
 
 /// The holders that exist and are not renewed, in words.

@@ -166,7 +166,15 @@ pub enum RestartCause {
     HiddenFun { module: String, place: String },
     /// No conflict was found, but the spec lets no holder keep its state. `path` leads from a change to `module`.
     #[error("{holder} may keep what the old code made")]
-    Stateful { holder: String, module: String, is_process: bool, path: Vec<String> },
+    Stateful {
+        holder: String,
+        module: String,
+        is_process: bool,
+        /// Whether the processes are requests or jobs, which end by themselves and are no children to restart.
+        #[serde(default)]
+        is_work: bool,
+        path: Vec<String>,
+    },
     #[error("the relup was derived under older rules, so the state that it keeps is unknown")]
     UnknownHolders,
     #[error("an earlier hot upgrade left old code of {} in the VM", source_name(.module))]

@@ -50,6 +50,10 @@ impl RestartCause {
             Self::Shape { holders, skipped: None, .. } if holders.is_empty() => return None,
             Self::Shape { holders, modules, skipped, .. } => shape_remedy(holders, modules, skipped.is_some()),
             Self::Loop { module, .. } => format!("{}, or make the loop a generic server for later deploys", restart_child(module)),
+            Self::Stateful { module, is_work: true, .. } => format!(
+                "wait until that work has finished; or, deploy with --hot; or, if it may finish in the old code, add {} to \
+                 `safe_modules` in [upgrade]", source_name(module)
+            ),
             Self::Stateful { module, is_process, .. } => stateful_remedy(module, *is_process),
             Self::UnknownHolders => "run `relupctl release relup --derive --from OLD --to NEW` again".to_owned(),
             Self::OldCode { .. } => "wait until that process exits, or stop it".to_owned(),

@@ -21,6 +21,8 @@ pub(crate) struct Trace {
     pub(crate) result: Value,
     /// The value of each return and each tail call.
     pub(crate) returns: Vec<Value>,
+    /// What decides whether each of the `returns` is reached.
+    pub(crate) exits: Vec<Value>,
     /// The arguments of each call and the operands of each map update, by the position of the instruction.
     pub(super) inputs: FxHashMap<usize, Vec<Known>>,
     /// The positions of the map updates.

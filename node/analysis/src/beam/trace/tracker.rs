@@ -31,6 +31,7 @@ pub(super) struct Tracker<'c, 'b> {
     state: State,
     sites: Vec<Site>,
     results: Vec<Value>,
+    exits: Vec<Value>,
     inputs: FxHashMap<usize, Vec<Known>>,
     map_updates: Vec<usize>,
 }
@@ -46,6 +47,7 @@ impl<'c, 'b> Tracker<'c, 'b> {
             state: State::default(),
             sites: Vec::new(),
             results: Vec::new(),
+            exits: Vec::new(),
             inputs: FxHashMap::default(),
             map_updates: Vec::new(),
         }
@@ -81,6 +83,7 @@ impl<'c, 'b> Tracker<'c, 'b> {
             sites: self.sites,
             result: Value::computed("either", &self.results),
             returns: self.results,
+            exits: self.exits,
             inputs: self.inputs,
             map_updates: self.map_updates,
         })
@@ -95,7 +98,7 @@ impl<'c, 'b> Tracker<'c, 'b> {
         let resolved = self.code.operands(self.function, instruction)?;
         let mut operands = Vec::from_iter(resolved.iter().map(|operand| self.value_of(operand)));
         match (opcode, resolved.first()) {
-            (opcode::RETURN, _) => self.results.push(self.x_register(0)),
+            (opcode::RETURN, _) => self.add_return(self.x_register(0)),
             (opcode::MAKE_FUN3, Some(Resolved::Function(fun))) => {
                 let captured = operands.split_off(3.min(operands.len()));
                 let value = self.add_reference(Target::Local(*fun), captured);
@@ -146,6 +149,11 @@ impl<'c, 'b> Tracker<'c, 'b> {
             self.branches.add(position, &self.state.outcomes, &Vec::from_iter((0..outcome_count).map(test)));
         }
         Some(())
+    }
+
+    fn add_return(&mut self, value: Value) {
+        self.results.push(value);
+        self.exits.push(self.branches.condition(&self.state.outcomes));
     }
 
     fn record_inputs(&mut self, position: usize, inputs: &[Value]) {
@@ -200,10 +208,13 @@ impl<'c, 'b> Tracker<'c, 'b> {
             }
         }
         let may_be_a_check = self.may_be_a_check(&target, position);
+        let is_log =
+            matches!(&target, Target::Remote(callee) if LIBRARIES.functions.writing_logs.contains(callee));
         let result = self.add_site(true, target, arguments).known_as(known);
+        let result = if is_log { self.value_of(&Resolved::Atom("ok")) } else { result };
         self.may_raise_depending_on(&result);
         if opcode::is_tail_call(instruction.opcode) {
-            self.results.push(result.clone());
+            self.add_return(result.clone());
         } else if may_be_a_check {
             self.branches.add(position, &self.state.outcomes, &[result.clone(), result.clone()]);
             self.state.outcomes = [Outcome { branch: position, number: RETURNS }].into();

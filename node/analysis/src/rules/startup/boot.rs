@@ -2,6 +2,7 @@
 
 use crate::diff::applications::PrivateFile;
 use crate::diff::modules::ChangedModule;
+use crate::holders::Users;
 use crate::releases::Programs;
 use relupd_release::ApplicationName;
 use relupd_release::function::{FunctionId, source_name};
@@ -42,6 +43,9 @@ pub struct BootChange {
     /// The servers that may reach the function through a module name in a variable.
     #[serde(default)]
     pub dynamic_callers: BTreeSet<String>,
+    /// Where the function's result ends up, if it has no other effect and some caller ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub users: Option<Users>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +73,7 @@ impl BootChange {
             is_reordered: false,
             new_callees: BTreeSet::new(),
             dynamic_callers: BTreeSet::new(),
+            users: None,
         }
     }
 

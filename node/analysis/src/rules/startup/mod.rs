@@ -18,11 +18,11 @@ mod stored;
 
 pub use boot::{BootChange, BootFact, Starters};
 pub use change::StartupChange;
+pub(crate) use readers::FileReaders;
 
 use super::comparison::Comparison;
 use super::shapes::ShapeChange;
 use causes::Causes;
-use relupd_release::function::FunctionId;
 use roots::StartupCalls;
 use std::collections::BTreeSet;
 
@@ -33,8 +33,7 @@ pub(crate) struct Startup {
     pub(crate) stored: Vec<ShapeChange>,
     /// The LiveViews, components and hooks whose `mount` reaches a change.
     pub(crate) remounts: BTreeSet<String>,
-    /// The functions that may read a changed file.
-    pub(crate) readers: BTreeSet<FunctionId>,
+    pub(crate) readers: FileReaders,
 }
 
 /// `converted` are the modules whose processes convert their state, which replaces running `init` again.

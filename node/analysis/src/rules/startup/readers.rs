@@ -12,6 +12,13 @@ use relupd_release::function::{FunctionId, source_name};
 use relupd_release::verdict::{StartupSubject, first_few};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The functions that may read one of the changed files.
+pub(crate) struct FileReaders {
+    pub(crate) functions: BTreeSet<FunctionId>,
+    /// Whether the record of a boot shows each read. A function that names a file may hand its path to native code.
+    pub(crate) are_recorded: bool,
+}
+
 /// Only the application that has a file is searched for its readers.
 pub(super) struct Readers<'a> {
     by_application: BTreeMap<&'a ApplicationName, ReadersInApplication>,
@@ -52,8 +59,14 @@ impl<'a> Readers<'a> {
     }
 
     /// The readers of all changed files.
-    pub(super) fn all(&self, comparison: Comparison<'_>) -> BTreeSet<FunctionId> {
-        comparison.files.iter().flat_map(|file| self.of_file(file)).cloned().collect()
+    pub(super) fn all(&self, comparison: Comparison<'_>) -> FileReaders {
+        FileReaders {
+            functions: comparison.files.iter().flat_map(|file| self.of_file(file)).cloned().collect(),
+            are_recorded: comparison.files.iter().all(|file| {
+                self.functions_naming(file).next().is_none()
+                    && (!file.is_asset_manifest() || self.of_file(file).is_empty())
+            }),
+        }
     }
 
     /// The functions that both find `priv` and name the file.

@@ -1,0 +1,80 @@
+//! Finds the functions that get the result of a changed one, to tell whether a boot has kept it.
+
+use super::code::Code;
+use super::inert;
+use crate::beam::{Site, Symbol};
+use crate::graph::Via;
+use relupd_release::function::FunctionId;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// A result that passes through more pure functions than this is taken to be kept.
+const MAX_PURE: usize = 100;
+
+/// Where the result of a changed function without side effects ends up.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Users {
+    /// The functions that may keep it, write it somewhere, or pass it to unknown code.
+    pub keeping: BTreeSet<FunctionId>,
+    /// The functions that only log or check it.
+    pub ignoring: BTreeSet<FunctionId>,
+}
+
+/// `None` if every run of the changed function may leave something behind.
+pub(super) fn of(code: &Code<'_>, changed: &FunctionId) -> Option<Users> {
+    let mut users = Users::default();
+    if !code.changed.contains(changed) {
+        return inert::only_logs_differently(code, changed)
+            .then(|| Users { ignoring: [changed.clone()].into(), ..users });
+    }
+    if !inert::is_pure(code, changed) {
+        return None;
+    }
+    let mut pure = vec![code.symbol(changed)];
+    let mut callers = BTreeSet::new();
+    for index in 0..=MAX_PURE {
+        let Some(&callee) = pure.get(index) else { break };
+        if index == MAX_PURE {
+            return None;
+        }
+        if has_unknown_callers(code, callee) {
+            users.keeping.insert(code.function(callee));
+        }
+        for caller in code.graph.direct_callers(callee) {
+            let function = code.function(caller);
+            if inert::may_ignore_results(code, &function) || !inert::is_pure(code, &function) {
+                callers.insert(function);
+            } else if !pure.contains(&caller) {
+                pure.push(caller);
+            }
+        }
+    }
+    for caller in callers {
+        let users = if ignores(code, &caller, &pure) { &mut users.ignoring } else { &mut users.keeping };
+        users.insert(caller);
+    }
+    (!users.ignoring.is_empty()).then_some(users)
+}
+
+fn has_unknown_callers(code: &Code<'_>, function: Symbol) -> bool {
+    let (edges, interface) = (code.graph.edges_to(function), code.program.interface_of(function));
+    code.graph.is_exported(function)
+        && (edges.is_empty()
+            || edges.iter().any(|edge| edge.via != Via::Call)
+            || interface.roles.has_struct
+            || code.graph.configuration.may_supply_module(&interface.module))
+}
+
+fn ignores(code: &Code<'_>, caller: &FunctionId, callees: &[Symbol]) -> bool {
+    let module = code.traces(&caller.module);
+    let is_source = |site: &Site| {
+        code.analyzed_callee(module, site).is_some_and(|callee| callees.contains(&code.symbol(&callee)))
+    };
+    module.iter().find(|function| function.id == *caller).is_some_and(|function| {
+        // A fun of the caller may make the call too.
+        let calls = function.sites.iter().filter(|site| is_source(site)).count();
+        calls > 0
+            && calls == function.sites_with_funs(module).filter(|site| is_source(site)).count()
+            && inert::ignores_results(code, function, is_source)
+    })
+}
