@@ -9,9 +9,9 @@ use std::path::Path;
 pub(crate) const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/changes");
 
 /// Each has a project, and a file of changes to it. `evidence` has what only a running VM can show, `traffic` has
-/// requests, jobs and connections that are open during the load, `holders` has what outlives a request, and `pages` has
-/// the templates of open LiveViews.
-pub const LANGUAGES: [&str; 6] = ["erlang", "elixir", "evidence", "traffic", "holders", "pages"];
+/// requests, jobs and connections that are open during the load, `holders` has what outlives a request, `pages` has
+/// the templates of open LiveViews, and `busy` has a queue of jobs and code that has never run.
+pub const LANGUAGES: [&str; 7] = ["erlang", "elixir", "evidence", "traffic", "holders", "pages", "busy"];
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -49,6 +49,8 @@ pub enum Kind {
 #[serde(deny_unknown_fields)]
 pub struct Step {
     pub verdict: Outcome,
+    /// The verdict from OTP 27 on, if it differs because the VM knows which functions have run.
+    pub with_flags: Option<Outcome>,
     /// Words that the verdict, or the reason for a fallback or a failure, must contain.
     #[serde(default)]
     pub names: Vec<String>,
@@ -113,6 +115,7 @@ impl Change {
         let edits = vec![Edit { file: file.to_owned(), from: None, to: text, delete: false }];
         let step = Step {
             verdict: Outcome::Hot,
+            with_flags: None,
             names: Vec::new(),
             back: None,
             resets: Vec::new(),

@@ -57,6 +57,8 @@ impl Stage {
                     .extend(shown.lines().filter(|line| line.contains("safe point")).map(str::to_owned));
                 played.expect("the upgrade", Some(step.verdict), Outcome::FallsBack);
                 played.expect_names(step, &shown);
+            } else if step.with_flags.is_some() && self.toolchain.has_flags().await? {
+                played.expect("the upgrade", step.with_flags, outcome);
             } else {
                 played.expect("the upgrade", Some(step.verdict), outcome);
                 played.expect_names(step, verdict);

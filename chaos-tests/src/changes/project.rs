@@ -31,6 +31,11 @@ impl Toolchain {
         .await
     }
 
+    /// Whether its VMs know which functions have run.
+    pub(super) async fn has_flags(&self) -> anyhow::Result<bool> {
+        Ok(self.otp().await?.parse::<u32>()? >= 27)
+    }
+
     /// The libraries that its runtime system is linked against, which a release does not bundle.
     pub(super) fn libraries(&self) -> Option<PathBuf> {
         self.prefix.as_ref().map(|prefix| prefix.join("lib"))

@@ -26,7 +26,12 @@ fn change(name: &str) -> Change {
 }
 
 async fn play(language: &str, names: &[&str]) {
+    play_with(Toolchain::default(), language, names).await;
+}
+
+async fn play_with(toolchain: Toolchain, language: &str, names: &[&str]) {
     let ((_directory, suite), changes) = (suite(), Vec::from_iter(names.iter().map(|name| change(name))));
+    let suite = Suite { toolchain, ..suite };
     let all = suite.play(language, &changes).await.unwrap();
     assert_eq!(all.len(), names.len());
     for (change, played) in all {
@@ -43,6 +48,21 @@ async fn erlang_changes_behave_like_a_fresh_boot() {
 #[tokio::test(flavor = "multi_thread")]
 async fn elixir_changes_behave_like_a_fresh_boot() {
     play("elixir", &["view-mount"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_that_runs_the_change_is_retried_unless_it_is_on_its_last_attempt() {
+    play("busy", &["job-runs-the-change", "job-on-its-last-attempt"]).await;
+}
+
+mod needs_newest_otp {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_change_is_hot_if_it_has_never_run_and_a_load_forgets_nothing() {
+        let toolchain = Toolchain { prefix: Some(chaos_tests::needs::NEWEST_OTP.into()) };
+        play_with(toolchain, "busy", &["never-ran", "has-run-before-a-load"]).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -112,6 +112,11 @@ fn every_change_to_an_open_page_keeps_its_verdict() {
 }
 
 #[test]
+fn every_change_to_a_busy_app_keeps_its_verdict() {
+    insta::assert_snapshot!("busy", verdicts_on_changes("busy"));
+}
+
+#[test]
 fn every_shipped_relup_of_the_zoo_keeps_its_verdict() {
     let (suite, mut text) = (RecordedSuite::load("zoo").unwrap(), String::new());
     for release in
