@@ -44,6 +44,12 @@ async fn without_a_check_or_the_proxy_a_new_instance_must_listen_where_the_old_o
     at_start(&checkout, &format!("{{:ok, _}} = :gen_tcp.listen({metrics}, ip: :loopback)"));
     checkout.expect(0, DEPLOY).await.unwrap();
     checkout.expect(0, "rollback --local --yes").await.unwrap();
+
+    // So may a restart.
+    let listen =
+        format!("app rpc --local spawn(fn->{{:gen_tcp.listen({metrics},[]),Process.sleep(:infinity)}}end)");
+    checkout.expect(0, &listen).await.unwrap();
+    checkout.expect(0, "restart --local --yes").await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

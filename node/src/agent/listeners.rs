@@ -8,7 +8,7 @@ use relupd_core::agent::action::Effect;
 use relupd_core::agent::ledger::Trial;
 use relupd_core::driver::{DriverError, Method, Transition};
 use relupd_core::spec::AppSpec;
-use relupd_core::state::rollout::purpose::Purpose;
+use relupd_core::state::rollout::kind::RolloutKind;
 use relupd_core::{Message, message};
 use relupd_otp::queries::app_vm::AppVm;
 use relupd_sys::clock::monotonic;
@@ -48,8 +48,10 @@ impl ActionExecutor {
         let app = state.apps.get(&self.app)?;
         let (old, new) =
             (app.spec_with(transition.from.as_ref()?.settings), app.spec_with(transition.to.settings));
-        let is_deploy = transition.from.as_ref() != Some(&transition.to)
-            && state.rollout(trial.rollout).is_ok_and(|rollout| rollout.plan.purpose == Purpose::Roll);
+        let is_deploy = matches!(
+            state.rollout(trial.rollout).ok()?.plan.kind(),
+            RolloutKind::Deploy | RolloutKind::Planned
+        );
         if !is_deploy
             || trial.method != Method::Restart
             || trial.attempt > 1
