@@ -107,13 +107,13 @@ impl Load {
         let tally = Arc::new(Mutex::new(Tally::new(show)));
         let visitors = Box::pin(Visitors::start(hosts, trust.is_some(), &tally)).await?;
         let (mut requests, mut websockets) = (JoinSet::new(), JoinSet::new());
-        for (_, (Target { name, data, .. }, (_, address))) in
+        for (_, (Target { name, .. }, (_, address))) in
             (0..WEBSOCKETS).zip(targets.iter().zip(hosts.apps()).cycle())
         {
             websockets.spawn(websockets::keep_open(
                 name.clone(),
                 Client::new(address, trust),
-                data.clone(),
+                targets.iter().map(|target| target.data.clone()).collect(),
                 Arc::clone(&tally),
             ));
         }

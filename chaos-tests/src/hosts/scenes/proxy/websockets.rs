@@ -22,8 +22,8 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// A hold does not delay the frames of an open websocket.
 const ECHO_PATIENCE: Duration = Duration::from_secs(20);
 
-/// Runs until it is dropped. `data` is the app's directory on that host.
-pub(super) async fn keep_open(host: String, client: Client, data: PathBuf, tally: Arc<Mutex<Tally>>) {
+/// Runs until it is dropped. `data` has the app's directory on each host, because the proxy may forward the websocket.
+pub(super) async fn keep_open(host: String, client: Client, data: Vec<PathBuf>, tally: Arc<Mutex<Tally>>) {
     loop {
         let attempt = tally.lock().await.attempt(format!("a websocket to {host}"));
         let opened = timeout(REQUEST_PATIENCE, Box::pin(open(&client))).await.context("no response");
@@ -32,9 +32,8 @@ pub(super) async fn keep_open(host: String, client: Client, data: PathBuf, tally
                 tally.lock().await.websockets_opened += 1;
                 let Err(error) = echo(&mut socket).await;
                 // The VM logs its stop before it closes a connection, so a later stop is no excuse.
-                let is_stopping =
-                    read_log(&data, VMS_LOG).is_ok_and(|log| log.contains(&format!("stop {vm}\n")));
-                if !is_stopping {
+                let mut logs = data.iter().flat_map(|data| read_log(data, VMS_LOG));
+                if !logs.any(|log| log.contains(&format!("stop {vm}\n"))) {
                     tally.lock().await.count_closed_needlessly(&attempt, &error);
                 }
             }

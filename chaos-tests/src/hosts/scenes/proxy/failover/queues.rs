@@ -77,6 +77,8 @@ async fn overload(site: &DeployedSite<'_>, addresses: &[SocketAddr]) -> anyhow::
 
 /// On any number of hosts. The figure is the time until every instance has been replaced, and serves.
 pub(super) async fn all_stuck(site: &DeployedSite<'_>) -> anyhow::Result<Vec<Figure>> {
+    // Each replacement in an earlier case would double the wait.
+    site.run(0, "restart --yes").await?;
     set_queue(site, Some("pages"))?;
     let addresses = site.addresses();
     let before = site.starts()?;
