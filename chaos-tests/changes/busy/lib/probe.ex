@@ -4,10 +4,10 @@ defmodule Shop.Probe do
   def load do
     Shop.Feed.connect()
     send(Shop.Feed, :idle)
-    Shop.Themes.show(:preview)
     Shop.Themes.announce()
     Oban.insert("Shop.Export", 20)
     Oban.insert("Shop.Invoice", 1)
+    Shop.Themes.show(:preview)
   end
 
   def work, do: :ok
