@@ -15,7 +15,8 @@ use relupd_core::state::app::spec_trial::SpecRestored;
 use relupd_core::state::event::EventDetail;
 use relupd_core::state::rollout::task::{TaskEnd, TaskRun};
 use relupd_core::state::rollout::{
-    NodeProgress, Phase, PlanStep, Refusal, Rollout, Stage, Step, TriedStrategy, UnresolvedNode,
+    Because, Failure, HaltReason, NodeProgress, Phase, PlanStep, Refusal, Rollout, Stage, Step,
+    TriedStrategy, UnresolvedNode,
 };
 use relupd_core::{Message, message, words};
 use relupd_host::launcher::task::log_of_task;
@@ -186,7 +187,9 @@ fn remedies(state: &ClusterState, rollout: &Rollout) -> Vec<v1::Remedy> {
         Phase::NeedsOperator { nodes, .. } => nodes.iter().map(|node| unresolved(state, node)).collect(),
         _ => Vec::from_iter(words::still_failing(rollout, state).map(of_node)),
     };
-    remedies.extend(words::stale_state(rollout, state).map(of_node));
+    let stale_state =
+        words::stale_state(rollout, state).filter(|(node, ..)| !has_ruled_out_old_state(rollout, *node));
+    remedies.extend(stale_state.map(of_node));
     remedies.extend(words::advice(rollout, state).into_iter().map(|advice| v1::Remedy {
         node_id: optional(advice.node.as_ref()),
         node_name: optional_node_name(state, advice.node),
@@ -194,6 +197,23 @@ fn remedies(state: &ClusterState, rollout: &Rollout) -> Vec<v1::Remedy> {
         remedy: advice.remedy,
     }));
     remedies
+}
+
+/// Whether a node that failed after its hot upgrade had found no holder, so that old state is no likely cause.
+fn has_ruled_out_old_state(rollout: &Rollout, node: NodeId) -> bool {
+    let (upgrade, hot) = (&rollout.spec.upgrade, &rollout.spec.upgrade.hot);
+    let accepts_none =
+        hot.safe_modules.is_empty() && hot.restart_children.is_empty() && hot.after_load.is_none();
+    let is_derived = |step: &PlanStep| matches!(step.because, FactOrText::Fact(Because::Derived { .. }));
+    // A failed installation may have been a failed conversion.
+    let was_installed = matches!(
+        rollout.phase.reason(),
+        Some(HaltReason::NodeFailed { failure: Failure::Health { .. } | Failure::Gate { .. }, .. })
+    );
+    hot.for_rollout(upgrade.hot_options().is_required).accepted().refuses_state
+        && accepts_none
+        && was_installed
+        && rollout.planned_step(node).is_some_and(is_derived)
 }
 
 fn refusal_remedy(state: &ClusterState, rollout: &Rollout, refusal: &Refusal) -> v1::Remedy {
