@@ -29,7 +29,7 @@ async fn the_demo_passes_in_few_lines_and_keeps_its_cluster_until_it_is_stopped(
     let stopped = demo("--stop").await;
 
     assert!(played.status.success() && stopped.status.success(), "{text}");
-    assert!(text.lines().count() <= MAX_LINES, "{text}");
+    assert!(text.lines().count() <= MAX_LINES && !text.contains("hint:"), "{text}");
     // On a busy machine a plan may not know the method yet, so this checks what the demo has verified afterwards.
     for part in ["no VM restarted", "a new VM took over from the old one", "is rolled back"] {
         assert!(text.contains(part), "{part:?} is missing in: {text}");

@@ -75,6 +75,17 @@ impl LoadRecord {
         counts.into_values().map(lost).sum()
     }
 
+    /// How many VMs have answered, and how many counts they have lost, through whichever node. A proxy forwards requests while
+    /// its own instance fails. This needs nodes that share a machine, so that no two VMs have one process id.
+    #[must_use]
+    pub fn vms_and_counters_lost(&self) -> (usize, u64) {
+        let mut counts: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+        for (_, boot, _, count) in self.bumps() {
+            counts.entry(boot).or_default().push(count);
+        }
+        (counts.len(), counts.into_values().map(lost).sum())
+    }
+
     /// The longest time without an answer from one node.
     #[must_use]
     pub fn longest_gap(&self) -> Duration {

@@ -23,10 +23,8 @@ defmodule Hello.Server do
       {:ok, {:http_request, _method, {:abs_path, path}, _version}} -> serve(socket, path)
       {:ok, {:http_header, _, _, _, _}} -> serve(socket, path)
       {:ok, :http_eoh} -> respond(socket, path)
-      _closed_or_malformed -> :ok
+      _closed_or_malformed -> :gen_tcp.close(socket)
     end
-
-    :gen_tcp.close(socket)
   end
 
   defp respond(socket, "/stream") do
@@ -38,12 +36,16 @@ defmodule Hello.Server do
     {status, body} = page(path)
     head = "HTTP/1.1 #{status}\r\ncontent-length: #{byte_size(body)}\r\nconnection: close\r\n\r\n"
     :gen_tcp.send(socket, [head, body])
+    :gen_tcp.close(socket)
   end
 
+  # Each line has a process of its own. One that stayed in the greeting's code could keep an old value, and cause a restart.
   defp stream(socket) do
-    with :ok <- :gen_tcp.send(socket, greeting()) do
-      Process.sleep(250)
-      stream(socket)
+    spawn(fn -> :gen_tcp.send(socket, greeting()) end)
+
+    case :gen_tcp.recv(socket, 0, 250) do
+      {:error, :timeout} -> stream(socket)
+      _closed -> :gen_tcp.close(socket)
     end
   end
 

@@ -214,13 +214,11 @@ impl<'c> Demo<'c> {
         Ok(page.trim_end().to_owned())
     }
 
-    /// Expects responses from this many VMs on each node, and no gap in any VM's count.
+    /// Expects responses from this many VMs for each node, and no gap in any VM's count.
     fn expect_vms(&self, record: &LoadRecord, vms: usize) -> anyhow::Result<()> {
-        for (node, _) in &self.proxies {
-            let boots = record.boots(node);
-            ensure!(boots == vms, "{boots} VMs responded on {node}, instead of {vms}");
-        }
-        ensure!(record.counters_lost() == 0, "{} counts were lost or repeated", record.counters_lost());
+        let ((found, lost), expected) = (record.vms_and_counters_lost(), vms * self.proxies.len());
+        ensure!(found == expected, "{found} VMs responded, instead of {expected}");
+        ensure!(lost == 0, "{lost} counts were lost or repeated");
         Ok(())
     }
 
