@@ -121,9 +121,11 @@ fn expect_overlap(site: &DeployedSite<'_>) -> anyhow::Result<()> {
     for host in site.hosts.all() {
         let log = app::read_log(&app::data(host)?, app::VMS_LOG)?;
         let lines = Vec::from_iter(log.lines());
-        let newest = lines.iter().rposition(|line| line.starts_with("start "));
-        has_overlapped |=
-            newest.and_then(|newest| lines[..newest].last()).is_some_and(|line| line.starts_with("start "));
+        let mut starts =
+            lines.iter().enumerate().filter_map(|(at, line)| Some((at, line.strip_prefix("start ")?))).rev();
+        if let (Some((newest, _)), Some((_, replaced))) = (starts.next(), starts.next()) {
+            has_overlapped |= !lines[..newest].contains(&format!("stop {replaced}").as_str());
+        }
     }
     ensure!(has_overlapped, "no instance was replaced by overlap");
     Ok(())
