@@ -1,7 +1,6 @@
 //! The code of the running release, divided into the modules that the search *analyzes* and the libraries that it looks up
 //! in `libraries.toml`.
 
-use super::inert;
 use crate::beam::{Interface, Site, Symbol, Target, Trace};
 use crate::diff::modules::changed_functions;
 use crate::graph::CallGraph;
@@ -35,11 +34,14 @@ pub(super) struct Code<'a> {
 }
 
 impl<'a> Code<'a> {
-    /// For the search that starts at the changed functions.
-    pub(super) fn of_changed_code(comparison: Comparison<'a>) -> Self {
+    /// For the search that starts at the changed functions, apart from those that `is_inert` selects.
+    pub(super) fn of_changed_code(
+        comparison: Comparison<'a>,
+        is_inert: fn(&Self, &FunctionId) -> bool,
+    ) -> Self {
         let mut code = Self::of_files(comparison, &NO_FUNCTIONS, true);
         let changed = changed_functions(comparison.modules);
-        code.changed = changed.filter(|function| !inert::only_logs_differently(&code, function)).collect();
+        code.changed = changed.filter(|function| !is_inert(&code, function)).collect();
         code
     }
 

@@ -32,12 +32,11 @@ mod visitor;
 
 pub(crate) use candidate::of_upgrade;
 pub use candidate::{Candidate, Cause, Place};
-pub use users::Users;
 
 use crate::beam::Symbol;
 use crate::diff::modules::changed_functions;
 use crate::rules::Comparison;
-use crate::rules::startup::FileReaders;
+use crate::rules::startup::{FileReaders, Users};
 use affected::Affected;
 use code::Code;
 use relupd_release::function::FunctionId;
@@ -70,7 +69,7 @@ struct Found {
 
 /// Searches the running release. Changed code and changed files have a search each, because a VM can rule out either.
 pub(crate) fn find(comparison: Comparison<'_>, readers: &FileReaders) -> Holders {
-    let code = Code::of_changed_code(comparison);
+    let code = Code::of_changed_code(comparison, inert::only_logs_differently);
     let mut searches = [search(&code), Found::default()];
     let [of_code, of_files] = &mut searches;
     mark(&mut of_code.candidates, |_| Cause::Code);

@@ -4,21 +4,12 @@ use super::code::Code;
 use super::inert;
 use crate::beam::{Site, Symbol};
 use crate::graph::Via;
+use crate::rules::startup::Users;
 use relupd_release::function::FunctionId;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// A result that passes through more pure functions than this is taken to be kept.
 const MAX_PURE: usize = 100;
-
-/// Where the result of a changed function without side effects ends up.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Users {
-    /// The functions that may keep it, write it somewhere, or pass it to unknown code.
-    pub keeping: BTreeSet<FunctionId>,
-    /// The functions that only log or check it.
-    pub ignoring: BTreeSet<FunctionId>,
-}
 
 /// `None` if every run of the changed function may leave something behind.
 pub(super) fn of(code: &Code<'_>, changed: &FunctionId) -> Option<Users> {

@@ -1,10 +1,10 @@
 //! Sets aside the suspicions that a VM can disprove, with the record of its boot and the flags of its functions.
 
 use super::inspection::{BootRecord, Inspection};
-use crate::holders::{Candidate, Cause, Place, Users};
+use crate::holders::{Candidate, Cause, Place};
 use crate::relup::Changes;
 use crate::rules::shapes::Shape;
-use crate::rules::startup::{BootChange, BootFact};
+use crate::rules::startup::{BootChange, BootFact, Users};
 use relupd_release::function::FunctionId;
 use relupd_release::verdict::StartupSubject;
 use std::collections::BTreeSet;

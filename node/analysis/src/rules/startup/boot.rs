@@ -2,7 +2,6 @@
 
 use crate::diff::applications::PrivateFile;
 use crate::diff::modules::ChangedModule;
-use crate::holders::Users;
 use crate::releases::Programs;
 use relupd_release::ApplicationName;
 use relupd_release::function::{FunctionId, source_name};
@@ -56,6 +55,15 @@ pub struct Starters {
     pub converted: BTreeSet<String>,
     /// The modules whose code only a boot runs again.
     pub others: BTreeSet<String>,
+}
+
+/// Where the result of a changed function without side effects ends up.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Users {
+    /// The functions that may keep it, write it somewhere, or pass it to unknown code.
+    pub keeping: BTreeSet<FunctionId>,
+    /// The functions that only log or check it.
+    pub ignoring: BTreeSet<FunctionId>,
 }
 
 impl Starters {

@@ -16,7 +16,7 @@ mod running;
 mod started_at_boot;
 mod stored;
 
-pub use boot::{BootChange, BootFact, Starters};
+pub use boot::{BootChange, BootFact, Starters, Users};
 pub use change::StartupChange;
 pub(crate) use readers::FileReaders;
 
