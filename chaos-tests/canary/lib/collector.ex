@@ -3,7 +3,7 @@ defmodule Shop.Collector do
   require Logger
 
   def run(["sample", platform]) do
-    for name <- ~w(sys crashes collector), not :erlang.module_loaded(:"relupd_#{name}") do
+    for name <- ~w(sys crashes jobs collector), not :erlang.module_loaded(:"relupd_#{name}") do
       {:module, _} = :code.load_abs(~c"#{System.fetch_env!("COLLECTOR")}/relupd_#{name}")
     end
 
