@@ -88,9 +88,9 @@ async fn the_cookie_changes_only_if_the_project_changes_it() {
     says(&colleague, 1, "deploy --yes --hot", &["1 file changed", "a new cookie needs a restart"]).await;
     says(&colleague, 0, "deploy --yes", &["by restart", "the cookie changes, so every VM restarts"]).await;
     assert_eq!(deployed(&test, "releases/COOKIE").await.unwrap(), own);
-    colleague.edit(SPEC, "upgrade.bake", "keep = 5\nupgrade.bake").unwrap();
+    colleague.edit(SPEC, "upgrade.bake", "keep = 9\nupgrade.bake").unwrap();
     says(&colleague, 0, "deploy --yes", &["already uploaded", "spec applied"]).await;
-    says(&checkout, 0, "deploy --dry-run", &["spec changes: keep"]).await;
+    says(&checkout, 0, "deploy --dry-run", &["relupd sets", "keep = 5"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
