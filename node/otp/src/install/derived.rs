@@ -5,10 +5,11 @@ use super::safe_point::{SafePoint, with_holds};
 use crate::error::{Result, from_link};
 use crate::link::{FailureKind, LinkError};
 use crate::root::layout::Layout;
+use crate::vm::inspection::jobs_in_the_way;
 use crate::vm::inspection::{
     binaries, boolean, connections, functions, map, names, replaced_at_boot, shapes, system_loops,
 };
-use crate::vm::jobs::{self, JobWait};
+use crate::vm::jobs::JobWait;
 use crate::vm::{Installed, after_load, install_options, millis, path};
 use relupd_analysis::{Load, Upgrade};
 use relupd_core::driver::DriverError;
@@ -175,7 +176,7 @@ fn jobs_to_clear(
 ) -> Option<Term> {
     let since = options.rollout_began.map_or(0, |began| began.as_second());
     let limits = [("patience", millis(options.job_patience)), ("since", Term::Integer(since.into()))];
-    let description = jobs::description(changes, &hot.accepted(), changes.is_unused(&verdict.unrun))?;
+    let description = jobs_in_the_way(changes, &hot.accepted(), changes.is_unused(&verdict.unrun))?;
     Some(map(description.into_iter().chain(limits)))
 }
 

@@ -1,12 +1,11 @@
 //! The request for an inspection of the VM (`relupd_inspect`), and its response.
 
 use super::answers::{as_name, as_text, atoms};
-use super::jobs;
 use relupd_analysis::{
     BootFact, BootRecord, Candidate, Changes, Funs, HeldFun, HeldShape, Inspection, Load, Place, Shape,
     ShapeChange, Store, platform_applications,
 };
-use relupd_analysis::{Kind, key_term};
+use relupd_analysis::{Cause, JobLibrary, Kind, job_libraries, key_term};
 use relupd_core::spec::HotPolicy;
 use relupd_release::function::{FunctionId, source_name};
 use relupd_release::terms::Term;
@@ -86,12 +85,12 @@ pub(super) fn request(changes: &Changes, hot: &HotPolicy) -> Term {
         .chain(recursive)
         .chain(uninterruptible)
         .chain(changes.holders.as_deref().map(|all| ("holders", candidates(all))))
-        .chain(jobs::description(changes, &hot.accepted(), false).map(|keys| ("jobs", map(keys))))
+        .chain(jobs_in_the_way(changes, &hot.accepted(), false).map(|keys| ("jobs", map(keys))))
         .chain(connections(changes, &hot.accepted())))
 }
 
 /// A list of `relupd_holders:candidate()`.
-pub(super) fn candidates<'c>(all: impl IntoIterator<Item = &'c Candidate>) -> Term {
+fn candidates<'c>(all: impl IntoIterator<Item = &'c Candidate>) -> Term {
     let described = |Candidate { place, functions, finite, .. }: &Candidate| match place {
         Place::Table(name) => Some(tagged("table", [Term::atom(name)])),
         Place::Tables(name) => Some(tagged("tables", [Term::atom(name)])),
@@ -118,6 +117,41 @@ fn existing(kind: &str, name: String) -> Option<Place> {
         "tracked" => Some(Place::Tracked),
         _ => None,
     }
+}
+
+/// The keys of `relupd_jobs:description()`. `None` if the app keeps its state, because its jobs then keep running too.
+/// If the changed code `is_unused`, no job has a value from it.
+pub(crate) fn jobs_in_the_way(
+    changes: &Changes,
+    accepted: &Accepted,
+    is_unused: bool,
+) -> Option<Vec<(&'static str, Term)>> {
+    if !accepted.refuses_state || changes.is_shipped {
+        return None;
+    }
+    let library = |JobLibrary { application, queues, describe, pause }: &JobLibrary| {
+        let text = |text: &str| Term::Binary(text.into());
+        map([
+            ("application", Term::atom(application)),
+            ("queues", text(queues)),
+            ("describe", text(describe)),
+            ("pause", text(pause)),
+        ])
+    };
+    let loaded = changes.loads.iter().filter(|load| !load.is_rebuilt).map(|load| &load.module);
+    let is_ruled_out = |one: &Candidate| is_unused && one.causes.iter().eq([&Cause::Code]);
+    let holders = changes
+        .holders
+        .iter()
+        .flatten()
+        .filter(|one| !is_ruled_out(one) && !changes.is_accepted(one, accepted));
+    Some(vec![
+        ("libraries", Term::List(job_libraries().iter().map(library).collect())),
+        ("changed", names(loaded.chain(&changes.removes).filter(|module| !accepted.is_safe(module)))),
+        ("holders", candidates(holders)),
+        ("bystanders", functions(&changes.bystanders)),
+        ("work", by_module(&changes.work(accepted).unwrap_or_default().functions)),
+    ])
 }
 
 /// The keys of `relupd_connections:selection()`.
