@@ -1,7 +1,7 @@
 //! Checks that a new instance listens wherever the old one did.
 //!
-//! This stands in for the health check of an app that has neither one nor the proxy. Otherwise a release that no client
-//! can reach would count as healthy.
+//! This applies to an app that has neither a health check nor the proxy. Without it, a release that no client can reach
+//! would count as healthy.
 
 use super::executor::ActionExecutor;
 use relupd_core::agent::action::Effect;
@@ -106,18 +106,19 @@ const fn is_unserved(spec: &AppSpec) -> bool {
     spec.proxy.is_none() && spec.listen.is_none()
 }
 
+/// If listeners may move, each new address accounts for one that is gone.
 fn first_missing(
     expected: &BTreeSet<SocketAddr>,
     found: &BTreeSet<SocketAddr>,
     may_move: bool,
 ) -> Option<SocketAddr> {
-    if may_move && !found.is_subset(expected) {
-        return None;
-    }
     let covers = |new: &SocketAddr, old: &SocketAddr| {
         new.port() == old.port() && (new.ip() == old.ip() || new.ip().is_unspecified())
     };
-    expected.iter().copied().find(|old| !found.iter().any(|new| covers(new, old)))
+    let added = found.iter().filter(|new| !expected.iter().any(|old| covers(new, old))).count();
+    let missing = Vec::from_iter(expected.iter().filter(|old| !found.iter().any(|new| covers(new, old))));
+    let have_moved = may_move && missing.len() <= added;
+    missing.first().filter(|_| !have_moved).map(|address| **address)
 }
 
 #[cfg(test)]
@@ -137,6 +138,14 @@ mod tests {
             assert_eq!(first_missing(&set(old), &set(new), false).is_some(), is_missing, "{old} to {new}");
             assert_eq!(first_missing(&set(old), &set(new), true), None);
         }
-        assert!(first_missing(&set("0.0.0.0:4000"), &BTreeSet::new(), true).is_some());
+    }
+
+    #[test]
+    fn a_listener_that_has_moved_does_not_excuse_one_that_is_gone() {
+        let set = |ports: &[u16]| BTreeSet::from_iter(ports.iter().map(|port| ([0; 4], *port).into()));
+        assert_eq!(first_missing(&set(&[25, 80]), &set(&[25, 81]), true), None);
+        assert_eq!(first_missing(&set(&[25, 80]), &set(&[26, 81]), true), None);
+        assert!(first_missing(&set(&[25, 80]), &set(&[81]), true).is_some());
+        assert!(first_missing(&set(&[80]), &set(&[]), true).is_some());
     }
 }

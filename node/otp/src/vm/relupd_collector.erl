@@ -287,7 +287,10 @@ count_crash({Crash, Client, Ended}, Counters) ->
         false -> length(ets:take(?LONG_LIVED, Ended))
     end,
     case ets:lookup(?MODULE, Crash) of
-        [{_, _, Known, _}] when Known =/= Client -> ets:update_element(?MODULE, Crash, {3, unknown});
+        [{_, _, Known, _}] when Known =/= Client ->
+            %% A sample may have taken the row since. The crash then starts a new one.
+            _ = ets:update_element(?MODULE, Crash, {3, unknown}),
+            true;
         [_] -> true;
         [] -> ets:info(?MODULE, size) < ?SIGNATURES
     end andalso ets:update_counter(?MODULE, Crash, [{2, 1}, {4, LongLived}], {Crash, 0, Client, 0}).

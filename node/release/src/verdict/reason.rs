@@ -170,7 +170,7 @@ pub enum RestartCause {
         holder: String,
         module: String,
         is_process: bool,
-        /// Whether the processes are requests or jobs, which end by themselves and are no children to restart.
+        /// Whether the processes are requests or jobs, which finish, and are not children of a supervisor.
         #[serde(default)]
         is_work: bool,
         path: Vec<String>,

@@ -9,7 +9,7 @@ use anyhow::bail;
 
 pub(super) const UNITS: [&str; 2] = ["relupd-app@hello.service", "relupd-app-b@hello.service"];
 
-/// What `relupctl init` writes for a web app, with a shorter bake. The incidents test commands, so nothing heals by itself.
+/// What `relupctl init` writes for a web app, with a shorter bake. The incidents test commands, so relupd replaces no instance.
 const BEHIND_PROXY: &str = r#"name = "hello"
 environment = { PASSWORD = "{{secret.PASSWORD}}" }
 

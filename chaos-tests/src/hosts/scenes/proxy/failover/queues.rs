@@ -124,7 +124,7 @@ fn expect_overlap(site: &DeployedSite<'_>) -> anyhow::Result<()> {
         let mut starts =
             lines.iter().enumerate().filter_map(|(at, line)| Some((at, line.strip_prefix("start ")?))).rev();
         if let (Some((newest, _)), Some((_, replaced))) = (starts.next(), starts.next()) {
-            has_overlapped |= !lines[..newest].contains(&format!("stop {replaced}").as_str());
+            has_overlapped |= lines[newest..].contains(&format!("stop {replaced}").as_str());
         }
     }
     ensure!(has_overlapped, "no instance was replaced by overlap");
