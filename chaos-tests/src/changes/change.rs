@@ -24,6 +24,8 @@ pub struct Change {
     /// Lines for the spec's `[upgrade]`.
     #[serde(default)]
     pub upgrade: String,
+    /// For a planted bug, other lines for `[upgrade]` that force it to be hot. The app must then differ from a fresh boot.
+    pub forced_by: Option<String>,
     /// Build from scratch in another directory.
     #[serde(default)]
     pub elsewhere: bool,
@@ -128,6 +130,7 @@ impl Change {
             kind: Kind::Other,
             language,
             upgrade: String::new(),
+            forced_by: None,
             elsewhere: false,
             without_build: false,
             steps: vec![step],

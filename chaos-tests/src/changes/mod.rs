@@ -1,6 +1,7 @@
 //! The differential suite for derived relups. Each change is deployed to a loaded VM and rolled back, and both times the
 //! app must answer like a fresh boot of the same release.
 
+pub mod busy;
 pub mod change;
 pub mod costs;
 mod edits;
@@ -56,7 +57,7 @@ impl Suite {
                 Some(stage) => stage,
                 None => self.stage(&change.name, language).await?,
             };
-            let played = Box::pin(stage.play(change)).await;
+            let played = Box::pin(stage.play_with_control(change)).await;
             current = played.is_ok().then_some(stage);
             let played = played.unwrap_or_else(|error| Played {
                 surprises: vec![format!("{error:#}")],
@@ -113,6 +114,7 @@ pub fn report(all: &[(&Change, Played)], suffix: &str, least: u64) -> RunReport 
         Figure::at_least(&name("changes"), all.len() as u64, least),
         Figure::counted(&name("code_only_changes"), code_only as u64),
         Figure::exactly(&name("code_only_changes_hot_percent"), hot_percent as u64, 100),
+        Figure::counted(&name("planted_bugs"), names(&|change, _| change.forced_by.is_some()).len() as u64),
         Figure::exactly(&name("silently_wrong"), wrong.len() as u64, 0),
         Figure::exactly(&name("unexpected_verdicts"), surprising.len() as u64, 0),
         Figure::at_most(&name("known_blind"), blind.len() as f64, "count", MOST_BLIND),

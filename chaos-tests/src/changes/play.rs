@@ -27,6 +27,20 @@ pub struct Played {
 }
 
 impl Stage {
+    /// Also forces a planted bug to be hot. If that did not show, the change could not tell a right verdict from a wrong one.
+    pub(super) async fn play_with_control(&mut self, change: &Change) -> anyhow::Result<Played> {
+        let Some(upgrade) = change.forced_by.clone() else { return self.play(change).await };
+        let forced = self.play(&Change { upgrade, ..change.clone() }).await?;
+        // This comes last, so that its recording replaces that of the control.
+        let mut played = self.play(change).await?;
+        if !forced.was_hot || forced.differences.is_empty() {
+            played
+                .surprises
+                .push(format!("the planted bug does not show if it is forced: {:?}", forced.verdicts));
+        }
+        Ok(played)
+    }
+
     pub async fn play(&mut self, change: &Change) -> anyhow::Result<Played> {
         self.prepare(change).await?;
         let mut played = Played { was_hot: true, ..Played::default() };

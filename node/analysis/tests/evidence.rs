@@ -48,7 +48,10 @@ fn a_value_that_only_reaches_the_log_makes_no_holder() {
         ("logger:info(\"19\"), receive after 19 -> {noreply, S} end", true),
         ("logger:info(\"19\"), lists:foreach(S, [19]), {noreply, S}", true),
         ("R = shop_tax:rate(), logger:info(integer_to_list(R)), {noreply, R}", true),
-        ("logger:info(if 19 < 20 -> integer_to_list(S); true -> atom_to_list(S) end), {noreply, S}", true),
+        (
+            "logger:info(if 19 < 20 -> integer_to_list(S); true -> atom_to_list(S) end), {noreply, S + 1}",
+            true,
+        ),
         ("logger:info(shop_clock:wind()), {noreply, S}", true),
     ] {
         let feed = server(&format!("init(_) -> {{ok, 0}}. handle_info(_, S) -> {clause}."));
@@ -62,11 +65,14 @@ fn code_that_ran_at_boot_only_matters_if_the_boot_may_have_kept_its_result() {
     let check = "check(N) -> case N > 19 of true -> ok; false -> error end.
         subscribe() -> self() ! 19, ok.";
     for (start, ran, is_hot) in [
-        ("ok = shop_options:check(N), {ok, 0}", "init check", true),
-        ("ok = shop_options:check(N), {ok, 0}", "init check save", false),
-        ("{ok, shop_options:check(N)}", "init check", false),
-        ("case shop_options:check(N) of ok -> {ok, 0}; error -> ignore end", "init check", false),
-        ("ok = file:write_file(N, atom_to_list(shop_options:check(N))), {ok, 0}", "init check", false),
+        ("ok = shop_options:check(20), {ok, N}", "init check", true),
+        ("ok = shop_options:check(N), {ok, 0}", "init check", false),
+        ("ok = shop_options:check(20), {ok, N}", "init check save", false),
+        ("{ok, {N, shop_options:check(20)}}", "init check", false),
+        ("case shop_options:check(20) of ok -> {ok, N}; error -> ignore end", "init check", false),
+        ("ok = file:write_file(N, atom_to_list(shop_options:check(20))), {ok, 0}", "init check", false),
+        ("logger:info(\"19 ~p\", [N]), {ok, N}", "init", true),
+        ("logger:info(\"~p\", [lists:nth(19, N)]), {ok, N}", "init", false),
         ("ok = shop_options:subscribe(), {ok, N}", "init subscribe", false),
     ] {
         let feed = server(&format!("init(N) -> {start}."));
@@ -78,6 +84,8 @@ fn code_that_ran_at_boot_only_matters_if_the_boot_may_have_kept_its_result() {
         let boot = Some(BootRecord { found, is_complete: true, ..BootRecord::default() });
         let verdict = verdict(&changes, &Inspection { boot, ..vm(&changes, &[]) });
         assert_eq!(verdict.is_hot(), is_hot, "{start}, after {ran}: {verdict}");
+        let repeated = Vec::from_iter(verdict.checks.iter().map(|call| call.function.name.as_str()));
+        assert_eq!(repeated == ["check"], is_hot && start.contains("check"), "{start}");
     }
 }
 
@@ -119,12 +127,34 @@ fn a_change_that_has_never_run_has_no_holder_and_is_checked_again_at_a_safe_poin
 }
 
 #[test]
+fn a_hint_names_a_child_only_if_a_supervisor_has_started_the_holder() {
+    let changes = changes(&[("feed", &server("init(_) -> {ok, 0}. handle_cast(_, _) -> {noreply, 19}."))]);
+    for is_child in [true, false] {
+        let unsupervised = BTreeSet::from_iter((!is_child).then(|| "feed".to_owned()));
+        let verdict = verdict(&changes, &Inspection { unsupervised, ..vm(&changes, &[]) });
+        let remedy = verdict.reasons[0].cause.remedy().unwrap();
+        assert_eq!(remedy.contains("the child that runs feed"), is_child, "{remedy}");
+    }
+}
+
+#[test]
 fn code_that_looks_for_an_added_function_must_not_have_run_either() {
     let prober = ("shop_hooks", "run(M) -> erlang:function_exported(M, on_order, 0) andalso M:on_order().");
     let feed = server("init(_) -> {ok, 0}. %% ADD\n");
     for (added, witness) in [("on_order() -> ok.", "run"), ("terminate(_, _) -> ok.", "init")] {
         let changes = Shop::with_edit(&[prober, ("feed", &feed)], "%% ADD", added).changes();
         assert!(changes.witnesses.unwrap().functions.iter().any(|one| one.name == witness), "{added}");
+    }
+}
+
+#[test]
+fn code_that_computes_a_name_may_look_for_any_added_function() {
+    let feed = server("init(_) -> {ok, 0}. %% ADD\n");
+    for (probe, is_witness) in [("Name, 0", true), ("on_refund, Name", false)] {
+        let hooks = format!("run(Module, Name) -> erlang:function_exported(Module, {probe}).");
+        let shop = Shop::with_edit(&[("shop_hooks", &hooks), ("feed", &feed)], "%% ADD", "on_order() -> ok.");
+        let witnesses = shop.changes().witnesses.unwrap().functions;
+        assert_eq!(witnesses.iter().any(|one| one.name == "run"), is_witness, "{probe}");
     }
 }
 
@@ -162,6 +192,21 @@ fn a_new_write_counts_if_a_store_says_that_its_turn_has_passed() {
     let changes =
         Shop::with_edit(&[("shop_page", page)], "skipped", "global:register_name(X, self())").changes();
     assert!(!verdict(&changes, &vm(&changes, &[])).is_hot());
+}
+
+#[test]
+fn a_new_write_counts_if_a_caller_runs_it_only_once() {
+    let metrics = ("shop_metrics", "setup(X) -> {X, skipped}.");
+    for (rest, is_hot) in [("persistent_term:put(ready, true)", false), ("ok", true)] {
+        let page = format!(
+            "show(X) -> case is_ready() of true -> ok; false -> {rest}, shop_metrics:setup(X) end.
+             is_ready() -> persistent_term:get(ready, false)."
+        );
+        let shop =
+            Shop::with_edit(&[metrics, ("shop_page", &page)], "skipped", "global:register_name(X, self())");
+        let changes = shop.changes();
+        assert_eq!(verdict(&changes, &vm(&changes, &[])).is_hot(), is_hot, "{rest}");
+    }
 }
 
 #[test]

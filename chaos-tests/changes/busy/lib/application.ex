@@ -3,6 +3,6 @@ defmodule Shop.Application do
 
   @impl true
   def start(_type, _args) do
-    Supervisor.start_link([Shop.Startup, Shop.Feed] ++ Oban.children() ++ [Shop.HTTP], strategy: :one_for_one)
+    Supervisor.start_link([Shop.Startup, Shop.Scale, Shop.Feed] ++ Oban.children() ++ [Shop.HTTP], strategy: :one_for_one)
   end
 end

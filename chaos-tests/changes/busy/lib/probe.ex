@@ -1,13 +1,19 @@
 defmodule Shop.Probe do
   @moduledoc "What /load, /probe, /slow and /work do."
 
+  # A call whose result is discarded may be a check, which would make each step depend on those before it.
   def load do
-    Shop.Feed.connect()
-    send(Shop.Feed, :idle)
-    Shop.Themes.announce()
-    Oban.insert("Shop.Export", 20)
-    Oban.insert("Shop.Invoice", 1)
-    Shop.Themes.show(:preview)
+    Enum.count([
+      Shop.Scale.tare(Shop.Parcel.box()),
+      Shop.Feed.connect(),
+      send(Shop.Feed, :idle),
+      Shop.Themes.announce(),
+      Oban.insert("Shop.Export", 20),
+      Oban.insert("Shop.Invoice", 1),
+      Shop.Themes.show(:preview),
+      Shop.FirstRequest.prepare(),
+      Shop.FirstRequest.finish()
+    ])
   end
 
   def work, do: :ok
@@ -26,6 +32,8 @@ defmodule Shop.Probe do
           label: Shop.Label.print(7),
           startup: Shop.Startup.get(),
           feed: Shop.Feed.get(),
+          weight: Shop.Scale.weigh(Shop.Parcel.full()),
+          metrics: System.get_env("SHOP_METRICS"),
           carrier: Shop.Carrier.pick(),
           theme: Shop.Themes.show(:preview),
           names: :global.registered_names()

@@ -2,7 +2,7 @@
 
 use crate::common::{self, Options};
 use chaos_tests::changes::change::{Change, LANGUAGES};
-use chaos_tests::changes::{Suite, Toolchain, costs, generated, report, safe_points, vm_costs};
+use chaos_tests::changes::{Suite, Toolchain, busy, costs, generated, report, safe_points, vm_costs};
 use chaos_tests::report::{RunReport, Show, machine};
 use clap::Args;
 use clap::builder::PossibleValuesParser;
@@ -40,7 +40,7 @@ pub(crate) struct Arguments {
     costs: bool,
     /// Measure only this cost; may be repeated
     #[arg(long, value_name = "FIGURE", conflicts_with = "changes")]
-    #[arg(value_parser = PossibleValuesParser::new(vm_costs::FIGURES.into_iter().chain(safe_points::FIGURES).chain([costs::ANALYSIS])))]
+    #[arg(value_parser = PossibleValuesParser::new(vm_costs::FIGURES.into_iter().chain(safe_points::FIGURES).chain(busy::FIGURES).chain([costs::ANALYSIS])))]
     only: Vec<String>,
 }
 
@@ -73,6 +73,9 @@ async fn run(options: &Options, arguments: &Arguments) -> anyhow::Result<bool> {
         }
         if safe_points::FIGURES.into_iter().any(wants) {
             measured.extend(safe_points::measure(&mut suite.stage("safe-points", "traffic").await?).await?);
+        }
+        if busy::FIGURES.into_iter().any(wants) {
+            measured.extend(busy::measure(&mut suite.stage("jobs", "busy").await?, wants).await?);
         }
         figures.extend(measured.into_iter().map(|figure| figure.with_suffix(&suffix)));
         figures.note(machine());

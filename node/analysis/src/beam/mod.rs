@@ -41,7 +41,7 @@ pub(crate) use outline::outlines;
 pub use records::Records;
 pub(crate) use symbols::{BySymbol, Name, Symbol, Symbols};
 pub(crate) use texts::{Texts, file_name};
-pub(crate) use trace::{Context, Known, Origin, Site, Target, Trace, Value};
+pub(crate) use trace::{Context, Known, Origin, Site, Tags, Target, Trace, Value};
 
 use file::chunks::{Chunks, atoms, chunks, literal_table, unpack};
 use file::code::{self, ModuleCode};

@@ -6,6 +6,8 @@
 mod ancestors;
 mod callers;
 mod index;
+mod path;
 
 pub(crate) use ancestors::Ancestors;
 pub(crate) use callers::{CallGraph, Edge, Via};
+pub(crate) use path::{Step, describe_path};

@@ -1,14 +1,17 @@
 //! Finds the affected functions, by walking up to everything that may get the result of a changed one.
 
 use super::affected::{Affected, Notes, Sources};
+use super::clauses;
 use super::code::Code;
 use super::inert;
+use super::messages;
 use super::processes::{Role, keeps_state, role};
-use crate::beam::{Interface, Name, Site, Symbol, Target};
+use crate::beam::{Interface, Name, Site, Symbol, Target, Trace};
 use crate::graph::{Ancestors, Edge, Via};
 use crate::libraries::{Effect, LIBRARIES};
 use relupd_release::function::{FunctionId, vm_name};
 use rustc_hash::FxHashMap;
+use std::mem;
 
 /// `receivers` are the functions that get a tainted value as a message, each with a function that leads to the sender.
 pub(super) fn find<'a>(code: &'a Code<'a>, receivers: &[(Symbol, Symbol)]) -> Affected<'a> {
@@ -20,6 +23,7 @@ pub(super) fn find<'a>(code: &'a Code<'a>, receivers: &[(Symbol, Symbol)]) -> Af
         notes: Notes::default(),
         modules: FxHashMap::default(),
         spawning_modules: FxHashMap::default(),
+        requests: Vec::new(),
     };
     for start in starts.into_iter().map(|function| code.symbol(function)) {
         if let Some(module) = walk.module_of(start) {
@@ -31,6 +35,7 @@ pub(super) fn find<'a>(code: &'a Code<'a>, receivers: &[(Symbol, Symbol)]) -> Af
         functions.walk(|functions, function| walk.add_callers(functions, function));
         walk.add_dynamic_callers(&mut functions);
         walk.add_receivers(&mut functions, receivers);
+        walk.add_clients(&mut functions);
     }
     Affected { functions, notes: walk.notes }
 }
@@ -49,6 +54,8 @@ struct Walk<'a> {
     modules: FxHashMap<Name, Option<AnalyzedModule<'a>>>,
     /// Whether each module that the walk has entered starts a process anywhere.
     spawning_modules: FxHashMap<Name, bool>,
+    /// The edges from clients to affected callbacks that are not known to affect those clients yet.
+    requests: Vec<Edge>,
 }
 
 /// What is true of all functions of a module, and too slow to find out for each.
@@ -105,7 +112,11 @@ impl<'a> Walk<'a> {
             } else if let Some(module) = module
                 && self.may_get_result(edge, module)
             {
-                self.add_indirect(functions, edge.caller, callee, Some(module.name));
+                if edge.via == Via::Message {
+                    self.requests.push(edge);
+                } else {
+                    self.add_indirect(functions, edge.caller, callee, Some(module.name));
+                }
             }
         }
         let Some(module) = module else { return };
@@ -235,6 +246,37 @@ impl<'a> Walk<'a> {
         if server.interface.exports("handle_call", 3) {
             self.add(functions, code.symbol(&FunctionId::new(server.name, "handle_call", 3)), callback);
         }
+    }
+
+    /// Adds the clients of a server, apart from those whose clauses and whose server's state are the same in both releases.
+    fn add_clients(&mut self, functions: &mut Ancestors) {
+        for edge in mem::take(&mut self.requests) {
+            if self.gets_the_same_reply(functions, edge) {
+                self.requests.push(edge);
+            } else {
+                self.add_indirect(
+                    functions,
+                    edge.caller,
+                    edge.callee,
+                    self.code.program.module_of(edge.callee),
+                );
+            }
+        }
+    }
+
+    fn gets_the_same_reply(&self, functions: &Ancestors, Edge { caller, callee, .. }: Edge) -> bool {
+        let code = self.code;
+        let (server, handler) = (code.program.interface_of(callee), code.function(callee));
+        let is_other_callback = |export: &FunctionId| *export != handler && keeps_state(server, export);
+        let sources = Sources { code, functions, notes: &self.notes };
+        let is_source = |module: &[Trace], site: &Site| sources.is_source(module, callee, site);
+        clauses::has_clauses(server, &handler)
+            && !server
+                .exported()
+                .filter(is_other_callback)
+                .any(|other| functions.contains(code.symbol(&other)))
+            && messages::tags_of_client(code, &code.function(caller))
+                .is_some_and(|tags| clauses::differ_only_in_replies(code, &handler, &tags, is_source))
     }
 
     fn add_receivers(&mut self, functions: &mut Ancestors, receivers: &[(Symbol, Symbol)]) {

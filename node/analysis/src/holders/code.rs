@@ -84,6 +84,14 @@ impl<'a> Code<'a> {
         self.programs.reversed().traces(module)
     }
 
+    /// The function itself or, for a fun, the function that contains it.
+    pub(super) fn enclosing(&self, id: &FunctionId) -> FunctionId {
+        let module = if id.is_generated() { self.traces(&id.module) } else { &[] };
+        let has_it = |named: &&Trace| named.parts.iter().any(|part| module[*part].id == *id);
+        let mut named = module.iter().filter(|function| !function.id.is_generated());
+        named.find(has_it).map_or(id, |function| &function.id).clone()
+    }
+
     /// `None` for a module that is listed or missing.
     pub(super) fn analyzed_module(&self, module: &str) -> Option<&'a Interface> {
         self.analyzed.get(module).copied()

@@ -8,6 +8,7 @@ use crate::releases::Programs;
 use relupd_release::function::FunctionId;
 use rustc_hash::FxHashMap;
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 
 /// A function that needs a longer chain of calls to prove it does not count as pure.
 const MAX_DEPTH: usize = 32;
@@ -92,6 +93,28 @@ pub(super) fn is_pure(code: &Code<'_>, function: &FunctionId) -> bool {
     let is_in_other = other.traces(&function.module).iter().any(|one| one.id == *function);
     Purity::of(code, code.programs).of_function(function, 0)
         && (!is_in_other || Purity::of(code, other).of_function(function, 0))
+}
+
+/// Whether a site of a function in `programs.from` only computes a value or logs.
+pub(super) fn is_pure_site<'a>(
+    code: &Code<'a>,
+    programs: Programs<'a>,
+    function: &Trace,
+    site: &Site,
+) -> bool {
+    Purity::of(code, programs).of_site(programs.traces(&function.id.module), function, site, 0)
+}
+
+/// Whether the other release computes nothing new in a function that only logs differently, so that it cannot fail either.
+pub(super) fn only_logs_other_text(code: &Code<'_>, id: &FunctionId) -> bool {
+    let computations = |module: &[Trace]| {
+        let sites = module.iter().filter(|function| function.id == *id).flat_map(|function| &function.sites);
+        let calls = sites.filter(|site| site.is_call && !site.remote().is_some_and(is_log));
+        BTreeSet::from_iter(calls.map(|call| (call.fingerprint, call.condition.fingerprint)))
+    };
+    only_logs_differently(code, id)
+        && computations(code.traces_in_other_release(&id.module))
+            .is_subset(&computations(code.traces(&id.module)))
 }
 
 /// Whether the two versions of a changed function differ only in what they log.

@@ -8,15 +8,18 @@
 //!
 //! An open LiveView is also a candidate if an affected function has rendered its page ([`pages`]). The VM then says which candidates exist.
 //!
-//! A difference that only reaches the log starts neither phase ([`inert`]).
+//! A message counts only for the clauses that match its tag ([`clauses`]). A difference that only reaches the log starts neither phase ([`inert`]).
 
 mod affected;
 mod affected_walk;
 mod caches;
 mod callbacks;
 mod candidate;
+mod clauses;
 mod code;
+mod guards;
 mod inert;
+mod messages;
 mod pages;
 mod processes;
 mod receivers;
@@ -131,12 +134,6 @@ fn follow_taint<'a>(code: &'a Code<'a>, affected: &'a Affected<'a>) -> Search<'a
     let mut visitor = Visitor::new(code, affected);
     roots::add_all(&mut visitor.search, code, affected);
     visitor.run();
-    if let Some(broadcaster) = visitor.search.first_broadcaster {
-        for subscriber in processes::subscribers(code) {
-            visitor.search.feed(&subscriber, broadcaster);
-        }
-        visitor.run();
-    }
     visitor.search
 }
 
@@ -152,7 +149,7 @@ fn with_pages(code: &Code<'_>, affected: &Affected<'_>, mut search: Search<'_>) 
     };
     let (helpers, involved) = (search.visited().filter(is_helper).collect(), search.involved().collect());
     Found {
-        sends_to_itself: search.sends_to_itself,
+        sends_to_itself: search.sends_to_itself(),
         candidates: search.into_candidates(),
         losing_rows,
         helpers,

@@ -1,7 +1,7 @@
 //! Recognizes the modules whose callbacks pass a state from one message to the next.
 
 use super::code::Code;
-use crate::beam::{Interface, Known, Site, Target, Value};
+use crate::beam::Interface;
 use crate::graph::{Edge, Via};
 use crate::libraries::{Effect, LIBRARIES};
 use relupd_release::function::FunctionId;
@@ -54,27 +54,8 @@ pub(super) fn keeps_state(module: &Interface, function: &FunctionId) -> bool {
         || module.roles.opens_a_connection(function)
 }
 
-/// Whether no call can change the state of this server: it only computes its reply, and perhaps uses a table.
-pub(super) fn only_answers_calls(code: &Code<'_>, server: &str) -> bool {
-    let Some(callback) = code.traces(server).iter().find(|function| function.id.is("handle_call", 3)) else {
-        return false;
-    };
-    let functions = &LIBRARIES.functions;
-    let leaves_the_process_alone = |site: &Site| match &site.target {
-        Target::Remote(callee) if functions.pure.contains(callee) => !functions.impure.contains(callee),
-        Target::Remote(_) => matches!(code.effect_of(site), Some(Effect::Read | Effect::Table)),
-        Target::Module(_) => true,
-        _ => false,
-    };
-    let keeps_the_state = |result: &Value| {
-        let Known::Tuple(elements) = &result.known else { return false };
-        result.known.tag() == Some("reply") && matches!(elements[..], [_, _, Known::Parameter(2)])
-    };
-    callback.sites.iter().all(leaves_the_process_alone) && callback.returns.iter().all(keeps_the_state)
-}
-
 /// Code that runs in processes which outlive a request.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Lasting {
     /// The callbacks of this module.
     Callbacks(String),

@@ -4,6 +4,7 @@
 //! library knows only its own processes, and those that have called it.
 
 use super::code::Code;
+use super::messages::Kind;
 use super::processes::{Lasting, lasting_callers, role};
 use crate::beam::{Interface, Known, Origin, Site, Target, Trace, Value};
 use crate::libraries::{Effect, FunctionSet, LIBRARIES};
@@ -61,11 +62,7 @@ fn known_to_library(code: &Code<'_>, sender: &str) -> Vec<Receiver> {
 
 /// `None` if the message must be meant for code that is not analyzed.
 fn of_tag(code: &Code<'_>, sender: &str, sent_with: &FunctionId, tag: &str) -> Option<Vec<Receiver>> {
-    let callbacks = match sent_with.name.as_str() {
-        "call" => &LIBRARIES.callbacks.for_calls,
-        "cast" => &LIBRARIES.callbacks.for_casts,
-        _ => &LIBRARIES.callbacks.for_messages,
-    };
+    let callbacks = Kind::sent_with(sent_with).callbacks();
     // A library knows no tag of another library, unless the app passes messages between them.
     let may_receive = |module: &str| {
         !code.is_library(sender)

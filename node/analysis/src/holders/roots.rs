@@ -2,13 +2,15 @@
 
 use super::affected::Affected;
 use super::candidate::Place;
+use super::clauses;
 use super::code::Code;
 use super::processes::{keeps_state, role};
 use super::search::Search;
 use super::taint::Taint;
-use crate::beam::{Interface, Symbol};
+use crate::beam::{Site, Symbol, Trace};
 use crate::libraries::LIBRARIES;
 use relupd_release::function::FunctionId;
+use std::collections::BTreeSet;
 
 pub(super) fn add_all<'a>(search: &mut Search<'a>, code: &Code<'a>, affected: &Affected<'a>) {
     let by_module = &affected.notes.by_module;
@@ -30,7 +32,7 @@ pub(super) fn add_all<'a>(search: &mut Search<'a>, code: &Code<'a>, affected: &A
         for &export in
             functions.iter().filter(|one| affected.functions.contains(**one) && code.graph.is_exported(**one))
         {
-            add_receivers_of_result(search, code, module, export);
+            add_receivers_of_result(search, code, affected, export);
             if module.roles.is_called_by_phoenix() {
                 first_responder.get_or_insert(export);
             }
@@ -43,12 +45,24 @@ pub(super) fn add_all<'a>(search: &mut Search<'a>, code: &Code<'a>, affected: &A
 }
 
 /// Adds whatever keeps the result of an affected export, when OTP or a library calls it.
-fn add_receivers_of_result(search: &mut Search<'_>, code: &Code<'_>, module: &Interface, export: Symbol) {
+fn add_receivers_of_result(
+    search: &mut Search<'_>,
+    code: &Code<'_>,
+    affected: &Affected<'_>,
+    export: Symbol,
+) {
+    let module = code.program.interface_of(export);
     let function = code.function(export);
     let name = function.module.as_str();
     // A supervisor keeps a child spec, and libraries configure a repo or an endpoint with `init/2`.
     let configures = function.name == "child_spec" || (function.name == "init" && module.can_be_child());
-    if configures || (keeps_state(module, &function) && role(module).is_some()) {
+    let only_replies = || {
+        let is_source =
+            |traces: &[Trace], site: &Site| affected.sources(code).is_source(traces, export, site);
+        clauses::has_clauses(module, &function)
+            && clauses::differ_only_in_replies(code, &function, &BTreeSet::new(), is_source)
+    };
+    if configures || (keeps_state(module, &function) && role(module).is_some() && !only_replies()) {
         search.feed_processes(name, export);
     }
     let configuration = &code.graph.configuration;

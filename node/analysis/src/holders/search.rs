@@ -2,29 +2,33 @@
 
 use super::affected::Affected;
 use super::candidate::{Candidate, Place, merged};
+use super::clauses;
 use super::code::Code;
-use super::processes::{Lasting, Role, keeps_state, role};
+use super::messages::Message;
+use super::processes::{Lasting, Role, keeps_state, role, subscribers};
 use super::taint::Taint;
 use crate::beam::{Interface, Symbol};
-use crate::graph::Via;
+use crate::graph::{Step, Via, describe_path};
 use crate::libraries::LIBRARIES;
 use relupd_release::function::{FunctionId, source_name};
 use rustc_hash::FxHashMap;
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::iter::successors;
-
-/// A longer path is shown with this many functions at each end.
-const PATH_END: usize = 6;
 
 struct Visit {
     /// How the calls to the function may differ.
     taint: Taint,
     /// The caller that first passed the function a tainted value. `None` if the function gets one from its own calls.
     from: Option<Symbol>,
+    /// How the value came from there, if it was not by a call.
+    step: Step,
+    /// For a callback, the tags of the tainted messages that it gets.
+    tags: BTreeSet<String>,
 }
 
 impl Visit {
-    const START: Self = Self { taint: Taint::NONE, from: None };
+    const START: Self = Self { taint: Taint::NONE, from: None, step: Step::Indirect, tags: BTreeSet::new() };
 }
 
 pub(super) struct Search<'a> {
@@ -32,17 +36,16 @@ pub(super) struct Search<'a> {
     affected: &'a Affected<'a>,
     visits: FxHashMap<Symbol, Visit>,
     pending: VecDeque<Symbol>,
-    /// The modules whose callbacks all count as tainted.
+    /// The modules whose state counts as tainted.
     entered_modules: BTreeSet<&'a str>,
     candidates: BTreeMap<(Place, String), Candidate>,
     /// The keys of the candidates that have a guarded write.
     guarded: BTreeSet<(Place, String)>,
     /// The functions that get a tainted value other than from their caller.
     receivers: BTreeSet<Symbol>,
-    /// Whether some process leaves a tainted message for itself.
-    pub(super) sends_to_itself: bool,
-    /// The first function that broadcasts something tainted.
-    pub(super) first_broadcaster: Option<Symbol>,
+    /// The tainted messages that some process leaves for itself, each with its first sender.
+    own_messages: Vec<(Message, Symbol)>,
+    subscribers: OnceCell<BTreeSet<Lasting>>,
     /// The functions that receive a tainted message and are not known to be affected yet, each with an affected function that
     /// leads to the sender.
     pub(super) new_receivers: BTreeMap<Symbol, Symbol>,
@@ -59,8 +62,8 @@ impl<'a> Search<'a> {
             candidates: BTreeMap::new(),
             guarded: BTreeSet::new(),
             receivers: BTreeSet::new(),
-            sends_to_itself: false,
-            first_broadcaster: None,
+            own_messages: Vec::new(),
+            subscribers: OnceCell::new(),
             new_receivers: BTreeMap::new(),
         }
     }
@@ -71,6 +74,15 @@ impl<'a> Search<'a> {
 
     pub(super) fn taint_of(&self, function: Symbol) -> Taint {
         self.visits.get(&function).map_or(Taint::NONE, |visit| visit.taint)
+    }
+
+    /// The tags of the tainted messages that a callback gets.
+    pub(super) fn tags_of(&self, function: Symbol) -> impl Iterator<Item = &String> {
+        self.visits.get(&function).into_iter().flat_map(|visit| &visit.tags)
+    }
+
+    pub(super) const fn sends_to_itself(&self) -> bool {
+        !self.own_messages.is_empty()
     }
 
     pub(super) fn into_candidates(mut self) -> Vec<Candidate> {
@@ -95,8 +107,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Adds a candidate whose write depends on what the VM has stored, and so may be meant to run only once. A hot upgrade would
-    /// not make up for such a write, even if it is new.
+    /// Adds a candidate whose write counts even if it has never run.
     pub(super) fn add_guarded_write(&mut self, place: Place, module: &str, at: Symbol) {
         let key = self.add_candidate(place, module, at).key();
         self.guarded.insert(key);
@@ -121,17 +132,21 @@ impl<'a> Search<'a> {
 
     /// The names of the functions from a changed one up to an affected one, and from there down to `end`.
     fn describe_path(&self, end: Symbol) -> Vec<String> {
-        let mut symbols = Vec::from_iter(successors(Some(end), |function| self.visits.get(function)?.from));
-        let top = symbols.pop().unwrap_or(end);
-        symbols.extend(self.affected.path(top));
-        let mut path = Vec::from_iter(
-            symbols.into_iter().rev().filter_map(|symbol| name_in_the_source(self.code.function(symbol))),
-        );
-        path.dedup();
-        if path.len() > 2 * PATH_END {
-            path.splice(PATH_END..path.len() - PATH_END, ["...".to_owned()]);
+        let code = self.code;
+        let mut below = Vec::from_iter(successors(Some(end), |function| self.visits.get(function)?.from));
+        let above = self.affected.path(below.pop().unwrap_or(end));
+        let mut functions = Vec::new();
+        let mut step = Step::Indirect;
+        for function in above.into_iter().rev() {
+            functions.push((step, function));
+            let is_reply = code.function(function).is("handle_call", 3);
+            step = if is_reply { Step::Message } else { Step::Indirect };
         }
-        path
+        functions.extend(below.into_iter().rev().map(|function| (self.visits[&function].step, function)));
+        for (_, function) in &mut functions {
+            *function = code.symbol(&code.enclosing(&code.function(*function)));
+        }
+        describe_path(code.program, &functions)
     }
 
     /// Visits a function that is affected itself.
@@ -143,20 +158,35 @@ impl<'a> Search<'a> {
 
     /// Visits a function that `from` calls with this taint. It is visited again whenever its taint grows.
     pub(super) fn enter(&mut self, function: &FunctionId, taint: Taint, from: Symbol) {
+        self.enter_by(Step::Indirect, function, taint, from);
+    }
+
+    fn enter_by(&mut self, step: Step, function: &FunctionId, taint: Taint, from: Symbol) -> &mut Visit {
         let symbol = self.code.symbol(function);
         self.visits.entry(from).or_insert(Visit::START);
         let taint_before = self.visits.get(&symbol).map(|visit| visit.taint);
-        let visit = self.visits.entry(symbol).or_insert(Visit { taint, from: Some(from) });
+        let visit = self.visits.entry(symbol).or_insert(Visit { from: Some(from), step, ..Visit::START });
         visit.taint = visit.taint.or(taint);
         if taint_before != Some(visit.taint) {
             self.pending.push_back(symbol);
+        }
+        visit
+    }
+
+    /// Visits a callback that gets tainted messages with these tags.
+    fn enter_with_tags(&mut self, step: Step, callback: &FunctionId, tags: BTreeSet<String>, from: Symbol) {
+        let visit = self.enter_by(step, callback, Taint::NONE, from);
+        if !tags.is_subset(&visit.tags) {
+            visit.tags.extend(tags);
+            self.pending.push_back(self.code.symbol(callback));
         }
     }
 
     /// Notes that a function receives a tainted message from `sender`. Its result is then tainted too.
     pub(super) fn deliver_to(&mut self, function: &FunctionId, sender: Symbol) {
-        self.send_to(function, sender);
+        self.enter_by(Step::Message, function, Taint::ALL, sender);
         let receiver = self.code.symbol(function);
+        self.receivers.insert(receiver);
         if !self.affected.functions.contains(receiver) {
             let top =
                 successors(Some(sender), |function| self.visits.get(function)?.from).last().unwrap_or(sender);
@@ -164,11 +194,61 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Notes that the processes which run this code get a tainted message from the function `from`.
-    pub(super) fn feed(&mut self, code: &Lasting, from: Symbol) {
-        match code {
-            Lasting::Callbacks(module) => self.feed_processes(module, from),
-            Lasting::Loop(function) => self.send_to(function, from),
+    /// Notes that the processes of this module get a tainted message from the function `from`.
+    pub(super) fn send(&mut self, module: &str, message: &Message, from: Symbol) {
+        let code = self.code;
+        let Some(interface) = code.analyzed_module(module) else { return };
+        let handlers = self.enter_clauses(interface, message, from);
+        let leaves_the_state = |handler| {
+            clauses::has_clauses(interface, handler)
+                && message.tags.as_ref().is_some_and(|tags| clauses::leave_the_state(code, handler, tags))
+        };
+        let only_answers = !handlers.is_empty() && handlers.iter().all(leaves_the_state);
+        if !only_answers {
+            self.feed_processes(module, from);
+        }
+    }
+
+    pub(super) fn broadcast(&mut self, message: &Message, from: Symbol) {
+        for subscriber in self.subscribers.get_or_init(|| subscribers(self.code)).clone() {
+            match subscriber {
+                Lasting::Callbacks(module) => self.send(&module, message, from),
+                Lasting::Loop(function) => self.send_to(&function, from),
+            }
+        }
+    }
+
+    /// The process that runs `from` may be any whose state is tainted.
+    pub(super) fn send_to_itself(&mut self, message: Message, from: Symbol) {
+        if self.own_messages.iter().any(|(known, _)| *known == message) {
+            return;
+        }
+        for module in self.entered_modules.clone() {
+            self.enter_clauses(self.code.analyzed[module], &message, from);
+        }
+        self.own_messages.push((message, from));
+    }
+
+    /// Visits the clauses that may match a message, and returns their callbacks.
+    fn enter_clauses(&mut self, module: &Interface, message: &Message, from: Symbol) -> Vec<FunctionId> {
+        let handlers =
+            Vec::from_iter(module.exported().filter(|export| message.kind.callbacks().contains(export)));
+        for handler in handlers.iter().filter(|handler| clauses::has_clauses(module, handler)) {
+            if let Some(tags) = message.tags.clone() {
+                self.enter_with_tags(Step::Message, handler, tags, from);
+            } else {
+                self.enter_by(Step::Message, handler, Taint::argument(0).or(Taint::CONTROL), from);
+            }
+        }
+        handlers
+    }
+
+    /// The state says nothing about the next message, unless the process has caused that itself.
+    fn enter_with_state(&mut self, module: &Interface, callback: &FunctionId, from: Symbol) {
+        let message = if clauses::has_clauses(module, callback) { Taint::argument(0) } else { Taint::NONE };
+        self.enter_by(Step::State, callback, Taint::ARGUMENTS.without(message), from);
+        if message != Taint::NONE && LIBRARIES.callbacks.for_messages.contains(callback) {
+            self.enter_with_tags(Step::State, callback, clauses::foreign_tags(self.code, callback), from);
         }
     }
 
@@ -186,7 +266,7 @@ impl<'a> Search<'a> {
         self.enter_callbacks(module, from);
     }
 
-    /// Visits every callback of a module with tainted arguments. One callback may put a tainted value into a state, an assign
+    /// Visits every callback of a module with a tainted state. One callback may put a tainted value into a state, an assign
     /// or a `conn`, and the next may write it somewhere that outlasts the process.
     pub(super) fn enter_callbacks(&mut self, first_module: &str, from: Symbol) {
         let code = self.code;
@@ -196,7 +276,10 @@ impl<'a> Search<'a> {
                 continue;
             }
             for callback in module.exported().filter(|export| gets_the_state(module, export)) {
-                self.enter(&callback, Taint::ARGUMENTS, from);
+                self.enter_with_state(module, &callback, from);
+            }
+            for (message, sender) in self.own_messages.clone() {
+                self.enter_clauses(module, &message, sender);
             }
             // The state moves on from a hook to any view, from a router to its plugs, and between connections.
             let named = module.names().filter_map(|other| code.analyzed.get_key_value(other));
@@ -213,16 +296,4 @@ impl<'a> Search<'a> {
 
 fn gets_the_state(module: &Interface, export: &FunctionId) -> bool {
     keeps_state(module, export) || export.name == "terminate" || module.roles.handles_requests(export)
-}
-
-/// `None` for a function that the app's source does not have.
-fn name_in_the_source(mut function: FunctionId) -> Option<String> {
-    if function.is_generated() || LIBRARIES.generated.hidden.contains(&function) {
-        return None;
-    }
-    // Elixir appends ` (overridable 1)` to the name of a function that a macro wraps.
-    if let Some(suffix) = function.name.find(" (") {
-        function.name.truncate(suffix);
-    }
-    Some(function.to_string())
 }

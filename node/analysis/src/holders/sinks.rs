@@ -2,7 +2,8 @@
 
 use super::candidate::Place;
 use super::code::Code;
-use super::processes::{Role, keeps_state, only_answers_calls, role};
+use super::messages::{self, Kind, Message};
+use super::processes::{Role, keeps_state, role};
 use super::receivers::{self, Receiver};
 use super::sessions::{self, SessionStore};
 use super::tables;
@@ -16,20 +17,22 @@ pub(super) enum Sink {
     Place(Place),
     /// The processes of this module, whose callbacks may pass the value on.
     Processes(String),
+    /// The processes of this module, which get the value as a message.
+    Mailbox(String, Message),
     /// A function that a library calls with the value.
     Function(FunctionId),
     /// A function that receives the value as a message, and may return it.
     Waiting(FunctionId),
     /// Every process that subscribes to a topic.
-    Subscribers,
+    Subscribers(Message),
     /// The mailbox of the calling process. If that lasts, it is a holder already, because the tainted code runs in it.
-    OwnMailbox,
+    OwnMailbox(Message),
 }
 
 impl Sink {
-    fn of_receiver(receiver: Receiver) -> Self {
+    fn of_receiver(receiver: Receiver, message: Message) -> Self {
         match receiver {
-            Receiver::Processes(module) => Self::Processes(module),
+            Receiver::Processes(module) => Self::Mailbox(module, message),
             Receiver::Function(function) => Self::Waiting(function),
             Receiver::WithinLibrary(function) | Receiver::Loop(function) => Self::Function(function),
         }
@@ -70,8 +73,8 @@ impl LibraryCall<'_> {
             Effect::Unknown if LIBRARIES.functions.reading_settings.contains(self.callee) => Vec::new(),
             Effect::Cache | Effect::Unknown => unknown(),
             Effect::View => self.other_views(),
-            Effect::Broadcast => vec![Sink::Subscribers],
-            Effect::Track => vec![Sink::Subscribers, Sink::Place(Place::Tracked)],
+            Effect::Broadcast => vec![Sink::Subscribers(self.message())],
+            Effect::Track => vec![Sink::Subscribers(self.message()), Sink::Place(Place::Tracked)],
             Effect::Session => sessions::stores(self.code).into_iter().map(Sink::of_sessions).collect(),
             Effect::Environment => other("the application environment".to_owned()),
             Effect::Table => self.tables().into_iter().map(Sink::Place).collect(),
@@ -126,28 +129,27 @@ impl LibraryCall<'_> {
     fn receivers(&self, destination: &Known, message: &Known) -> Vec<Sink> {
         let sender = &self.caller.id.module;
         if matches!(destination, Known::OwnProcess) {
-            return vec![Sink::OwnMailbox];
+            return vec![Sink::OwnMailbox(self.message())];
         }
         match destination.atom() {
-            Some(name) if self.is_server(name) => vec![self.server(name)],
+            Some(name) if self.is_server(name) => vec![Sink::Mailbox(name.to_owned(), self.message())],
             Some(name) => self.registered_process(name),
-            None if self.is_client_of_its_module() => vec![self.server(sender)],
+            None if self.is_client_of_its_module() => vec![Sink::Mailbox(sender.clone(), self.message())],
             None => self.receivers_of_message(message),
         }
     }
 
-    /// Where the message ends up if it goes to a server of this module.
-    fn server(&self, module: &str) -> Sink {
-        if self.callee.name == "call" && only_answers_calls(self.code, module) {
-            return Sink::Function(FunctionId::new(module, "handle_call", 3));
-        }
-        Sink::Processes(module.to_owned())
+    fn message(&self) -> Message {
+        let tags = messages::tags(self.code, self.module, self.caller, self.site);
+        Message { kind: Kind::sent_with(self.callee), tags }
     }
 
     fn receivers_of_message(&self, message: &Known) -> Vec<Sink> {
         let sender = &self.caller.id.module;
         match receivers::find(self.code, sender, self.callee, message) {
-            Some(receivers) => receivers.into_iter().map(Sink::of_receiver).collect(),
+            Some(receivers) => {
+                receivers.into_iter().map(|one| Sink::of_receiver(one, self.message())).collect()
+            }
             None => {
                 vec![Sink::Place(Place::Other(format!("a process that {} sends to", source_name(sender))))]
             }

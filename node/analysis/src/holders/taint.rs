@@ -72,6 +72,16 @@ pub(super) fn of_sites(function: &Trace, entry: Taint, facts: &[SiteFacts]) -> V
     taints
 }
 
+/// The taint that a site of a callback has from the tainted messages with these tags.
+pub(super) fn of_message<'t>(site: &Site, mut tags: impl Iterator<Item = &'t String>) -> Taint {
+    if !tags.any(|tag| site.tags.allow(tag)) {
+        return Taint::NONE;
+    }
+    let parts =
+        (0..).zip(&site.arguments).filter(|(_, argument)| argument.origins.contains(&Origin::Parameter(0)));
+    parts.fold(Taint::CONTROL, |taint, (number, _)| taint.or(Taint::argument(number)))
+}
+
 /// Whether a value may differ. `taints` has those of the sites that it may come from.
 pub(super) fn is_tainted(value: &Value, entry: Taint, facts: &[SiteFacts], taints: &[Taint]) -> bool {
     value.origins.iter().any(|origin| match *origin {
@@ -119,13 +129,20 @@ pub(super) fn edits(own: &[Site], other: &[Site]) -> Vec<Taint> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::beam::Target;
+    use crate::beam::{Tags, Target};
 
     /// Each call has a number for its arguments, and one for its condition.
     fn calls(all: &[(u64, u64)]) -> Vec<Site> {
         let call = |&(fingerprint, condition): &(u64, u64)| {
             let condition = Value { fingerprint: condition, ..Value::default() };
-            Site { is_call: true, target: Target::Fun, arguments: Vec::new(), condition, fingerprint }
+            Site {
+                tags: Tags::default(),
+                is_call: true,
+                target: Target::Fun,
+                arguments: Vec::new(),
+                condition,
+                fingerprint,
+            }
         };
         all.iter().map(call).collect()
     }

@@ -6,6 +6,8 @@ use crate::beam::{Site, Symbol};
 use crate::graph::Via;
 use crate::rules::startup::Users;
 use relupd_release::function::FunctionId;
+use relupd_release::terms::{Term, external};
+use relupd_release::verdict::Call;
 use std::collections::BTreeSet;
 
 /// A result that passes through more pure functions than this is taken to be kept.
@@ -15,7 +17,7 @@ const MAX_PURE: usize = 100;
 pub(super) fn of(code: &Code<'_>, changed: &FunctionId) -> Option<Users> {
     let mut users = Users::default();
     if !code.changed.contains(changed) {
-        return inert::only_logs_differently(code, changed)
+        return inert::only_logs_other_text(code, changed)
             .then(|| Users { ignoring: [changed.clone()].into(), ..users });
     }
     if !inert::is_pure(code, changed) {
@@ -41,8 +43,13 @@ pub(super) fn of(code: &Code<'_>, changed: &FunctionId) -> Option<Users> {
         }
     }
     for caller in callers {
-        let users = if ignores(code, &caller, &pure) { &mut users.ignoring } else { &mut users.keeping };
-        users.insert(caller);
+        match ignored_calls(code, &caller, &pure) {
+            Some(calls) => {
+                users.calls.extend(calls);
+                users.ignoring.insert(caller)
+            }
+            None => users.keeping.insert(caller),
+        };
     }
     (!users.ignoring.is_empty()).then_some(users)
 }
@@ -56,16 +63,23 @@ fn has_unknown_callers(code: &Code<'_>, function: Symbol) -> bool {
             || code.graph.configuration.may_supply_module(&interface.module))
 }
 
-fn ignores(code: &Code<'_>, caller: &FunctionId, callees: &[Symbol]) -> bool {
+/// The calls of `caller` to these functions. `None` unless it ignores their results, and a VM can repeat them to see that they
+/// do not fail now.
+fn ignored_calls(code: &Code<'_>, caller: &FunctionId, callees: &[Symbol]) -> Option<Vec<Call>> {
     let module = code.traces(&caller.module);
     let is_source = |site: &Site| {
         code.analyzed_callee(module, site).is_some_and(|callee| callees.contains(&code.symbol(&callee)))
     };
-    module.iter().find(|function| function.id == *caller).is_some_and(|function| {
-        // A fun of the caller may make the call too.
-        let calls = function.sites.iter().filter(|site| is_source(site)).count();
-        calls > 0
-            && calls == function.sites_with_funs(module).filter(|site| is_source(site)).count()
-            && inert::ignores_results(code, function, is_source)
-    })
+    let repeated = |site: &Site| {
+        let function =
+            code.analyzed_callee(module, site).filter(|one| code.graph.is_exported(code.symbol(one)))?;
+        let arguments = site.arguments.iter().map(|argument| argument.known.term().cloned());
+        Some(Call { function, arguments: external::encode(&Term::List(arguments.collect::<Option<_>>()?)) })
+    };
+    let function = module.iter().find(|function| function.id == *caller)?;
+    let calls: Vec<_> =
+        function.sites.iter().filter(|site| is_source(site)).map(repeated).collect::<Option<_>>()?;
+    // A fun of the caller may make the call too.
+    let are_all = calls.len() == function.sites_with_funs(module).filter(|site| is_source(site)).count();
+    (!calls.is_empty() && are_all && inert::ignores_results(code, function, is_source)).then_some(calls)
 }

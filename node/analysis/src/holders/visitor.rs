@@ -5,6 +5,7 @@ use super::caches;
 use super::callbacks;
 use super::candidate::Place;
 use super::code::Code;
+use super::guards;
 use super::routes;
 use super::search::Search;
 use super::sinks::{LibraryCall, Sink};
@@ -13,6 +14,7 @@ use crate::beam::{Origin, Site, Symbol, Target, Trace, describes_its_module};
 use crate::libraries::{Effect, LIBRARIES};
 use relupd_release::ApplicationName;
 use relupd_release::function::{FunctionId, source_name};
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 /// The function whose sites are being followed.
@@ -24,16 +26,6 @@ struct Current<'a> {
     symbol: Symbol,
 }
 
-impl<'a> Current<'a> {
-    /// The function itself or, for a fun, the function that contains it.
-    fn enclosing(self) -> &'a FunctionId {
-        let id = &self.function.id;
-        let has_it = |named: &&Trace| named.parts.iter().any(|part| self.module[*part].id == *id);
-        let mut named = self.module.iter().filter(|function| !function.id.is_generated());
-        if id.is_generated() { named.find(has_it).map_or(id, |function| &function.id) } else { id }
-    }
-}
-
 pub(super) struct Visitor<'a> {
     code: &'a Code<'a>,
     affected: &'a Affected<'a>,
@@ -42,6 +34,7 @@ pub(super) struct Visitor<'a> {
     followed_makers_of_funs: BTreeSet<Symbol>,
     /// The libraries whose computed calls were followed.
     libraries_with_computed_calls: BTreeSet<Option<&'a ApplicationName>>,
+    is_change_guarded: OnceCell<bool>,
 }
 
 impl<'a> Visitor<'a> {
@@ -52,6 +45,7 @@ impl<'a> Visitor<'a> {
             search: Search::new(code, affected),
             followed_makers_of_funs: BTreeSet::new(),
             libraries_with_computed_calls: BTreeSet::new(),
+            is_change_guarded: OnceCell::new(),
         }
     }
 
@@ -61,7 +55,7 @@ impl<'a> Visitor<'a> {
             let module = self.code.traces(&id.module);
             let Some(index) = module.iter().position(|function| function.id == id) else { continue };
             let current = Current { module, function: &module[index], symbol };
-            self.visit(current, self.code.symbol(current.enclosing()));
+            self.visit(current, self.code.symbol(&self.code.enclosing(&id)));
         }
     }
 
@@ -73,7 +67,7 @@ impl<'a> Visitor<'a> {
         let facts = self.facts_of_sites(current, named);
         let calls_changed_code = self.affected.functions.contains(symbol)
             || (id.is_generated() && facts.iter().any(|site| site.is_source));
-        if calls_changed_code || entry != Taint::NONE {
+        if calls_changed_code || entry != Taint::NONE || self.search.tags_of(symbol).next().is_some() {
             self.add_running_processes(current, named, calls_changed_code);
         }
         let is_router =
@@ -136,7 +130,7 @@ impl<'a> Visitor<'a> {
             vec![Taint::NONE; sites.len()]
         };
         let facts = |(index, (site, edit))| SiteFacts {
-            edit,
+            edit: Taint::or(edit, taint::of_message(site, self.search.tags_of(current.symbol))),
             is_source: self.affected.sources(code).is_source(current.module, named, site)
                 && !only_selects_templates(current.function, index),
             is_spawn: code.effect_of(site) == Some(Effect::Spawn),
@@ -219,7 +213,7 @@ impl<'a> Visitor<'a> {
             Target::Remote(callee) => {
                 let call = LibraryCall { code, module, caller, site, callee };
                 for sink in call.sinks(taint) {
-                    self.add_sink(current, site, sink);
+                    self.add_sink(current, site, taint, sink);
                 }
             }
             Target::Dynamic { module, name, arity } => {
@@ -260,32 +254,31 @@ impl<'a> Visitor<'a> {
         }
     }
 
-    fn add_sink(&mut self, current: Current<'_>, site: &Site, sink: Sink) {
-        let reads_a_store = |index: usize| {
-            let test = &current.function.sites[index];
-            self.code.reads_a_store(test) || self.code.effect_of(test) == Some(Effect::Read)
+    fn add_sink(&mut self, current: Current<'_>, site: &Site, taint: Taint, sink: Sink) {
+        let code = self.code;
+        let writer = || code.enclosing(&current.function.id);
+        let is_guarded = || {
+            guards::is_guarded(code, current.function, site)
+                || (taint.control && *self.is_change_guarded.get_or_init(|| guards::is_change_guarded(code)))
         };
-        let is_guarded =
-            || current.function.sites_behind([&site.condition], |_| true).into_iter().any(reads_a_store);
         match sink {
             Sink::Processes(module) => self.search.feed_processes(&module, current.symbol),
+            Sink::Mailbox(module, message) => self.search.send(&module, &message, current.symbol),
             Sink::Function(function) => self.search.send_to(&function, current.symbol),
             Sink::Waiting(function) => self.search.deliver_to(&function, current.symbol),
-            Sink::Subscribers => {
-                self.search.first_broadcaster.get_or_insert(current.symbol);
-            }
-            Sink::OwnMailbox => self.search.sends_to_itself = true,
-            Sink::Place(place) if is_guarded() => {
+            Sink::Subscribers(message) => self.search.broadcast(&message, current.symbol),
+            Sink::OwnMailbox(message) => self.search.send_to_itself(message, current.symbol),
+            Sink::Place(place @ Place::Other(_)) if is_guarded() => {
                 self.search.add_guarded_write(place, &current.function.id.module, current.symbol);
             }
-            Sink::Place(place) => self.search.add_write(place, current.enclosing().clone(), current.symbol),
+            Sink::Place(place) => self.search.add_write(place, writer(), current.symbol),
         }
     }
 
     fn add_unknown_callee(&mut self, current: Current<'_>) {
         let module = &current.function.id.module;
         let place = Place::Other(format!("whatever {} calls through a variable", source_name(module)));
-        self.search.add_write(place, current.enclosing().clone(), current.symbol);
+        self.search.add_write(place, self.code.enclosing(&current.function.id), current.symbol);
     }
 }
 

@@ -5,7 +5,7 @@
 
 use super::comparison::Comparison;
 use super::work::{FunctionNames, by_module};
-use crate::beam::Symbol;
+use crate::beam::{Site, Symbol, Value};
 use crate::diff::modules::ChangedModule;
 use crate::graph::Via;
 use crate::libraries::LIBRARIES;
@@ -87,5 +87,38 @@ fn observers_of_interface(comparison: Comparison<'_>, module: &ChangedModule<'_>
             observers.extend(module.before.functions.keys().map(|function| program.symbol(function)));
         }
     }
-    observers.into_iter().map(|observer| program.function(observer)).collect()
+    let observers = observers.into_iter().map(|observer| program.function(observer));
+    observers.chain(probing_computed_names(comparison, module)).collect()
+}
+
+/// The app's own functions that may look for such a module or export under a name that they compute.
+fn probing_computed_names(comparison: Comparison<'_>, changed: &ChangedModule<'_>) -> BTreeSet<FunctionId> {
+    let (program, calls) = (comparison.from, &LIBRARIES.functions);
+    let comes_or_goes = changed.is_added || changed.is_removed;
+    let exports = Vec::from_iter(changed.added_exports.iter().chain(&changed.removed_exports));
+    let may_notice = |site: &Site| {
+        let may_be = |position: usize, name: &str| {
+            site.arguments.get(position).and_then(Value::atom).is_none_or(|atom| atom == name)
+        };
+        site.remote().filter(|_| may_be(0, changed.name)).is_some_and(|callee| {
+            (comes_or_goes && calls.finding_modules.contains(callee))
+                || (calls.probing.contains(callee) && exports.iter().any(|export| may_be(1, &export.name)))
+        })
+    };
+    let mut functions = BTreeSet::new();
+    for (name, interface) in program.interfaces().filter(|_| comes_or_goes || !exports.is_empty()) {
+        let is_own =
+            program.application(name).is_some_and(|one| !program.build.dependencies.contains(one.as_str()));
+        if is_own
+            && !program.is_listed(name)
+            && (interface.calls_one_of(&calls.probing) || interface.calls_one_of(&calls.finding_modules))
+        {
+            let module = comparison.programs().traces(name);
+            let named = module.iter().filter(|function| !function.id.is_generated());
+            functions.extend(
+                named.filter(|one| one.sites_with_funs(module).any(may_notice)).map(|one| one.id.clone()),
+            );
+        }
+    }
+    functions
 }

@@ -14,10 +14,11 @@ pub fn verdict_on(changes: &Changes, vm: Option<&Inspection>, accepted: &Accepte
     let Some(vm) = vm else {
         return decide(Inputs { changes, vm: &Inspection::default(), is_inspected: false, accepted });
     };
-    let judge = |Remaining { changes, vm, .. }: &Remaining| {
-        decide(Inputs { changes, vm, is_inspected: true, accepted })
+    let judge = |Remaining { changes, vm, checks, .. }: &Remaining| UpgradeVerdict {
+        checks: checks.clone(),
+        ..decide(Inputs { changes, vm, is_inspected: true, accepted })
     };
-    let remaining = Remaining::after_boot(changes, vm);
+    let remaining = Remaining::after_boot(changes, vm, accepted);
     let verdict = judge(&remaining);
     // A verdict that relies on the flags can still turn into a restart, so they are only used to avoid one, or to spare a job.
     let is_enough = verdict.is_hot() && vm.jobs.is_empty();
@@ -47,6 +48,13 @@ fn decide(inputs: Inputs<'_>) -> UpgradeVerdict {
         );
     }
 
+    for reason in &mut reasons {
+        if let RestartCause::Startup { module, is_restartable: names_child, .. }
+        | RestartCause::Stateful { module, is_process: names_child, .. } = &mut reason.cause
+        {
+            *names_child &= inputs.has_child(module);
+        }
+    }
     let accepting_modules = state.as_ref().map(|state| state.accepting_modules(accepted)).unwrap_or_default();
     let holders = state.map(|state| state.holders);
     let unknown_children = summary::unknown_children(inputs);
@@ -64,6 +72,7 @@ fn decide(inputs: Inputs<'_>) -> UpgradeVerdict {
         accepting_modules,
         kept: only_rebuilt,
         unrun: BTreeSet::new(),
+        checks: BTreeSet::new(),
     }
 }
 

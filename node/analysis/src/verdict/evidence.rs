@@ -6,7 +6,7 @@ use crate::relup::Changes;
 use crate::rules::shapes::Shape;
 use crate::rules::startup::{BootChange, BootFact, Users};
 use relupd_release::function::FunctionId;
-use relupd_release::verdict::StartupSubject;
+use relupd_release::verdict::{Accepted, Call, StartupSubject};
 use std::collections::BTreeSet;
 
 /// The changes and the findings that still matter.
@@ -16,19 +16,26 @@ pub(super) struct Remaining {
     pub(super) vm: Inspection,
     /// The functions that must still not have run when the code loads.
     pub(super) unrun: BTreeSet<FunctionId>,
+    /// The calls that must return the same after the load.
+    pub(super) checks: BTreeSet<Call>,
 }
 
 impl Remaining {
     /// Uses only the record of the boot, which cannot change before the load.
-    pub(super) fn after_boot(changes: &Changes, vm: &Inspection) -> Self {
-        let mut remaining = Self { changes: changes.clone(), vm: vm.clone(), unrun: BTreeSet::new() };
+    pub(super) fn after_boot(changes: &Changes, vm: &Inspection, accepted: &Accepted) -> Self {
+        let mut remaining = Self {
+            changes: changes.clone(),
+            vm: vm.clone(),
+            unrun: BTreeSet::new(),
+            checks: BTreeSet::new(),
+        };
         let Some(record) = vm.boot.as_ref().filter(|record| record.is_complete) else { return remaining };
         let facts = changes.boot_facts();
         let ran = BTreeSet::from_iter(record.found.iter().filter_map(|index| match facts.get(*index)? {
             BootFact::Ran(function) => Some(function),
             _ => None,
         }));
-        let is_ignored = |Users { keeping, ignoring }: &Users| {
+        let is_ignored = |Users { keeping, ignoring, .. }: &&Users| {
             // Without a process, the old check may have failed.
             let has_passed =
                 |user: &FunctionId| !user.is("init", 1) || vm.processes.contains_key(&user.module);
@@ -38,9 +45,14 @@ impl Remaining {
                 && !keeping.iter().any(|user| ran.contains(user) || record.unfinished.contains(&user.module))
         };
         if let Some(BootRecord { found, .. }) = &mut remaining.vm.boot {
-            found.retain(|index| {
-                !changes.boot.get(*index).and_then(|one| one.users.as_ref()).is_some_and(is_ignored)
-            });
+            for index in &record.found {
+                let Some(change) = changes.boot.get(*index) else { continue };
+                let is_accepted = change.modules.iter().any(|module| accepted.covers(module));
+                if let Some(users) = change.users.as_ref().filter(is_ignored) {
+                    found.remove(index);
+                    remaining.checks.extend(users.calls.iter().filter(|_| !is_accepted).cloned());
+                }
+            }
         }
         if has_no_start_read_a_file(changes, record) {
             remaining.rule_out(Cause::FileAtStart);

@@ -15,6 +15,9 @@ pub struct Inspection {
     pub processes: BTreeMap<String, u64>,
     /// The modules with a process that their `code_change` does not reach, because it is not a plain generic server.
     pub unconvertible: BTreeSet<String>,
+    /// The modules with a process that no supervisor has started.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unsupervised: BTreeSet<String>,
     /// The modules of the processes that `restart_children` replaces.
     pub restarted: BTreeSet<String>,
     /// The names in `restart_children` that no supervisor has, or only as a temporary child.

@@ -38,9 +38,7 @@ fn shown_by_calls(inputs: Inputs<'_>, change: &StartupChange) -> Option<RestartC
     if (is_inspected && !has_run && !may_have_run) || is_accepted(inputs, change) {
         return None;
     }
-    // `restart_children` cannot help if the process has exited, or if the VM attributes it to another module.
-    let is_restartable = change.is_restartable && (is_running || is_idle_child || !is_inspected);
-    Some(StartupChange { is_restartable, ..change.clone() }.to_cause())
+    Some(change.to_cause())
 }
 
 /// Whether the spec lists the module that has missed the change, the one that changed, or all changed files.

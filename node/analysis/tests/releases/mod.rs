@@ -139,7 +139,9 @@ fn manifest(version: &str, files: &BTreeMap<String, Vec<u8>>) -> Manifest {
 pub(crate) fn compile(module: &str, functions: &str) -> Vec<u8> {
     let directory = tempfile::tempdir().unwrap();
     let source = format!("{module}.erl");
-    let header = format!("-module('{module}').\n-compile([export_all, nowarn_export_all]).\n");
+    let exports =
+        if functions.starts_with("-export") { "" } else { "-compile([export_all, nowarn_export_all])." };
+    let header = format!("-module('{module}').\n{exports}\n");
     fs::write(directory.path().join(&source), header + functions).unwrap();
     let mut erlc = Command::new("erlc");
     let output =

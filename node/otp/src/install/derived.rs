@@ -18,7 +18,7 @@ use relupd_core::spec::{HotOptions, HotPolicy};
 use relupd_host::files::{AtPath as _, PathError, blocking, ensure_directory, remove_tree};
 use relupd_release::ApplicationName;
 use relupd_release::terms::{Term, external, to_file};
-use relupd_release::verdict::{Holders, UpgradeVerdict};
+use relupd_release::verdict::{Call, Holders, UpgradeVerdict};
 use relupd_sys::durable;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -157,6 +157,7 @@ impl HotInstaller {
             ("after_load", after_load(hot.after_load.as_ref())),
             ("boot", replaced_at_boot(changes)),
             ("unrun", functions(&verdict.unrun)),
+            ("checks", tuples(verdict.checks.iter().map(call))),
             (
                 "keeps_state",
                 boolean(!changes.by_appup.is_empty() || verdict.holders != Some(Holders::default())),
@@ -178,6 +179,11 @@ fn jobs_to_clear(
     let limits = [("patience", millis(options.job_patience)), ("since", Term::Integer(since.into()))];
     let description = jobs_in_the_way(changes, &hot.accepted(), changes.is_unused(&verdict.unrun))?;
     Some(map(description.into_iter().chain(limits)))
+}
+
+/// The elements of a `relupd_checks:call()`.
+fn call(Call { function, arguments }: &Call) -> Vec<Term> {
+    vec![Term::atom(&function.module), Term::atom(&function.name), Term::Binary(arguments.as_slice().into())]
 }
 
 fn tuples(all: impl Iterator<Item = Vec<Term>>) -> Term {

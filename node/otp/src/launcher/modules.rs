@@ -11,7 +11,7 @@ use std::path::Path;
 pub(super) const COVERAGE: &str = "relupd_coverage";
 
 /// Compiled from the `.erl` files in the same directory.
-const MODULES: [(&str, &[u8]); 41] = [
+const MODULES: [(&str, &[u8]); 42] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
@@ -31,6 +31,7 @@ const MODULES: [(&str, &[u8]); 41] = [
     ("relupd_largest", include_bytes!("../vm/relupd_largest.beam")),
     ("relupd_vitals", include_bytes!("../vm/relupd_vitals.beam")),
     ("relupd_reload", include_bytes!("../vm/relupd_reload.beam")),
+    ("relupd_checks", include_bytes!("../vm/relupd_checks.beam")),
     ("relupd_pause", include_bytes!("../vm/relupd_pause.beam")),
     ("relupd_hold", include_bytes!("../vm/relupd_hold.beam")),
     ("relupd_holders", include_bytes!("../vm/relupd_holders.beam")),

@@ -278,6 +278,7 @@ fn add(
         ("loop", [module]) => seen.loops.extend([(as_name(module)?, count)]),
         ("opaque", [module]) => seen.opaque.extend([(as_name(module)?, count)]),
         ("restarted", [module]) => seen.restarted.extend([as_name(module)?]),
+        ("unsupervised", [module]) => seen.unsupervised.extend([as_name(module)?]),
         ("unconvertible", [module]) => seen.unconvertible.extend([as_name(module)?]),
         ("old_code", [module]) => seen.old_code.extend([as_name(module)?]),
         ("unknown_child", [child]) => seen.unknown_children.push(as_text(child)?),

@@ -1,6 +1,6 @@
 %% Asks supervisors for their children, and restarts those that an app's spec lists in `restart_children`.
 -module(relupd_children).
--export([find/1, idle/1, processes/1, restart/1]).
+-export([find/1, idle/1, supervisors/0, processes/1, restart/1]).
 -export_type([child/0]).
 
 -define(PATIENCE_MS, 5000).
@@ -13,7 +13,7 @@ find([]) ->
     [];
 find(Names) ->
     [#{name => Name, supervisor => Supervisor, id => Id, pid => Pid}
-     || Supervisor <- erlang:processes(), is_supervisor(Supervisor),
+     || Supervisor <- supervisors(),
         {Id, Pid, _Type, _Modules} <- children(Supervisor), is_atom(Id),
         Name <- Names, lists:member(atom_to_binary(Id), [Name, iolist_to_binary(["Elixir.", Name])]),
         can_restart(Supervisor, Id)].
@@ -23,9 +23,13 @@ find(Names) ->
 -spec idle([binary()]) -> [module()].
 idle(Listed) ->
     Restarted = [{Supervisor, Id} || #{supervisor := Supervisor, id := Id} <- find(Listed)],
-    lists:usort([Module || Supervisor <- erlang:processes(), is_supervisor(Supervisor), not relupd_sys:is_large(Supervisor),
+    lists:usort([Module || Supervisor <- supervisors(), not relupd_sys:is_large(Supervisor),
                            {Id, Pid, _Type, [_ | _] = Modules} <- children(Supervisor), not is_pid(Pid),
                            not lists:member({Supervisor, Id}, Restarted), Module <- Modules]).
+
+-spec supervisors() -> [pid()].
+supervisors() ->
+    lists:filter(fun is_supervisor/1, erlang:processes()).
 
 %% A supervisor does not keep the arguments of a temporary child.
 can_restart(Supervisor, Id) ->

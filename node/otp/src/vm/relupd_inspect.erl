@@ -47,6 +47,7 @@
 
 -record(context, {changed :: #{module() => true},
                   watched :: #{module() => true},
+                  supervisors :: #{pid() => true},
                   %% The modules of all applications but those of OTP and Elixir, each with its application.
                   own :: #{module() => atom()},
                   loops :: relupd_sys:loops(),
@@ -96,6 +97,7 @@ context(#{changed := Changed, watched := Watched, shapes := Shapes, loops := Loo
     Set = fun(Keys) -> maps:from_keys(Keys, true) end,
     #context{changed = Set(Changed),
              watched = Set(Watched),
+             supervisors = Set([Pid || Watched =/= [], Pid <- relupd_children:supervisors()]),
              own = maps:from_list(Own),
              loops = Set(Loops),
              search = search_for(Shapes, Funs, Near),
@@ -208,6 +210,8 @@ look(#{pid := Pid, dictionary := Dictionary} = Process, first, IsLast, Context) 
     Watched = [Module || Module <- names(Process), is_map_key(Module, Context#context.watched)],
     Counted = [{process, Module} || Module <- Watched]
         ++ [{started_later, Module} || Module <- Watched, not relupd_boot:knows(Pid)]
+        ++ [{unsupervised, Module} || Module <- Watched, {parent, Parent} <- [erlang:process_info(Pid, parent)],
+                                      not is_map_key(Parent, Context#context.supervisors)]
         ++ [{unconvertible, Module} || Module <- Watched, is_wrapped(Module, Process)],
     Held = [One || Dictionary =/= [], Query <- query(Process, Context),
                    One <- held(other_holder(Process, Context), names(Process), relupd_terms:find(Dictionary, shared, Query), Context)],

@@ -31,6 +31,8 @@
                  boot := [{relupd_boot:fact(), [mfa()]}] | unknown,
                  %% The functions that must never have run.
                  unrun => [mfa()],
+                 %% The calls that must return the same after the load.
+                 checks => [relupd_checks:call()],
                  %% Whether anything may outlive the load that the old code has made.
                  keeps_state => boolean(),
                  %% Without this, the code is loaded at once.
@@ -47,7 +49,8 @@ load(#{loads := Loads, removes := Removes, loops := Loops} = Job) ->
         [throw({restart, ["a process still runs an earlier version of ", name(Module)]})
          || Module <- modules(Job) ++ Removes, not code:soft_purge(Module)],
         Connections = urgent_connections(Job),
-        Load = fun(Point) -> load_at(Point, Prepared, Connections, Job) end,
+        Checked = Job#{results => relupd_checks:results(maps:get(checks, Job, []))},
+        Load = fun(Point) -> load_at(Point, Prepared, Connections, Checked) end,
         case Job of
             #{work := Work} -> relupd_safe_point:reach(Work, Loops, Load);
             #{} -> Load(none)
@@ -74,7 +77,8 @@ load_at(Point, Prepared, Connections, #{conversions := Conversions} = Job) ->
         {ok, Suspended} ->
             Path = code:get_path(),
             Finish = fun() -> finish(Point, Prepared, Job) end,
-            case relupd_safe_point:take_over(Point, relupd_convert:processes(Suspended)) andalso switch(Finish, Suspended, Job) of
+            case relupd_safe_point:take_over(Point, relupd_convert:processes(Suspended))
+                     andalso repeat_checks(switch(Finish, Suspended, Job), Job) of
                 {loaded, {ok, Measured}} -> {ok, follow_up(Suspended, Connections, Measured, Job)};
                 {_, {stuck, Module}} -> {stuck, ["code_change of ", name(Module), " did not return in time"]};
                 {Reached, Problem} -> go_back(Reached, Suspended, Path, Job, describe(Problem, map_get(is_downgrade, Job)));
@@ -101,6 +105,14 @@ switch(Finish, Suspended, #{is_downgrade := true} = Job) ->
         Failure ->
             {converted, Failure}
     end.
+
+repeat_checks({loaded, {ok, _}} = Loaded, #{results := Results}) ->
+    case relupd_checks:first_difference(Results) of
+        none -> Loaded;
+        Function -> {loaded, {error, {differs, Function}}}
+    end;
+repeat_checks(Failure, _Job) ->
+    Failure.
 
 measured(Paused, {ok, Took}) -> {ok, Paused#{code_change_time => Took, longest_code_change => Took}};
 measured(_Paused, Failure) -> Failure.
@@ -156,6 +168,8 @@ describe({unconverted, Module}, _IsDowngrade) ->
     {restart, ["code_change of ", name(Module), " did not convert the state"]};
 describe({error, {has_run, Function}}, _IsDowngrade) ->
     {restart, [relupd_work:function(Function), " may have run since the VM was inspected"]};
+describe({error, {differs, Function}}, _IsDowngrade) ->
+    {restart, [relupd_work:function(Function), " no longer returns what it did while the app started"]};
 describe({error, [{Module, Why} | _]}, _IsDowngrade) ->
     {restart, ["cannot load ", name(Module), ": ", atom_to_list(Why)]}.
 

@@ -12,6 +12,6 @@ mod words;
 
 pub use accepted::Accepted;
 pub use holder::{Holder, holder_name};
-pub use outcome::{Holders, UpgradeVerdict};
+pub use outcome::{Call, Holders, UpgradeVerdict};
 pub use reason::{Reason, RestartCause, StartupSubject, Untested};
 pub use words::{count, first_few};

@@ -32,6 +32,17 @@ pub struct UpgradeVerdict {
     /// The functions that have never run, if the verdict relies on that. The load checks them again.
     #[serde(skip)]
     pub unrun: BTreeSet<FunctionId>,
+    /// The calls that the boot has only checked or logged. They must return the same once the new code is loaded.
+    #[serde(skip)]
+    pub checks: BTreeSet<Call>,
+}
+
+/// A call that has constant arguments and no side effects.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Call {
+    pub function: FunctionId,
+    /// A list in the external term format.
+    pub arguments: Vec<u8>,
 }
 
 /// The holders that exist and are not renewed, in words.

@@ -169,6 +169,7 @@ pub enum RestartCause {
     Stateful {
         holder: String,
         module: String,
+        /// Whether the holder is a child of a supervisor.
         is_process: bool,
         /// Whether the processes are requests or jobs, which finish, and are not children of a supervisor.
         #[serde(default)]

@@ -49,7 +49,8 @@ impl RestartCause {
             Self::RestartsApplication { .. } => "migrate the state in the appup instead".to_owned(),
             Self::Shape { holders, skipped: None, .. } if holders.is_empty() => return None,
             Self::Shape { holders, modules, skipped, .. } => shape_remedy(holders, modules, skipped.is_some()),
-            Self::Loop { module, .. } => format!("{}, or make the loop a generic server for later deploys", restart_child(module)),
+            Self::Loop { .. } => "make the loop a generic server for later deploys; or, if a supervisor has started the process, add \
+                that child to `restart_children` in [upgrade]".to_owned(),
             Self::Stateful { module, is_work: true, .. } => format!(
                 "wait until that work has finished; or, deploy with --hot; or, if it may finish in the old code, add {} to \
                  `safe_modules` in [upgrade]", source_name(module)

@@ -1,6 +1,7 @@
 //! The paths through a function, and the condition under which each is taken.
 
 use super::registers::Registers;
+use super::tags::Tags;
 use super::value::Value;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeSet;
@@ -21,6 +22,7 @@ pub(super) struct State {
     pub(super) outcomes: BTreeSet<Outcome>,
     /// The positions of the enclosing `try` and `catch` instructions.
     pub(super) handlers: Vec<usize>,
+    pub(super) tags: Tags,
 }
 
 struct Branch {
@@ -74,6 +76,7 @@ impl Branches {
             registers: Registers::joined(&registers, either),
             outcomes: self.without_closed_branches(outcomes),
             handlers: paths[0].handlers.clone(),
+            tags: paths.iter().fold(paths[0].tags.clone(), |tags, path| tags.or(&path.tags)),
         })
     }
 

@@ -14,10 +14,12 @@ mod branches;
 mod configured;
 mod registers;
 mod site;
+mod tags;
 mod tracker;
 mod value;
 
 pub(crate) use site::{Context, Site, Target, Trace};
+pub(crate) use tags::Tags;
 pub(crate) use value::{Known, Origin, Value};
 
 use super::file::code::ModuleCode;

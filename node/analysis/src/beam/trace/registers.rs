@@ -83,7 +83,7 @@ impl Registers {
             }
             _ => {
                 // Every output depends on all inputs. If the outputs are unknown, any operand may be one.
-                let known = result_kind(opcode, operands).map_or(Known::Nothing, Known::OfKind);
+                let known = known_of_result(instruction, operands);
                 for index in outputs.unwrap_or_else(|| (0..operands.len()).collect()) {
                     let result = Value::computed(index, [&inputs]).known_as(known.clone());
                     self.set_operand(instruction, index, result);
@@ -105,11 +105,16 @@ impl Registers {
     }
 }
 
-fn result_kind(opcode: u8, operands: &[Value]) -> Option<Kind> {
-    match (opcode, operands) {
-        (opcode::PUT_LIST, _) => Some(Kind::List),
-        (opcode::PUT_MAP_ASSOC, [_, map, ..]) => map.known.kind(),
-        _ => None,
+fn known_of_result(instruction: &Instruction<'_>, operands: &[Value]) -> Known {
+    match (instruction.opcode, operands) {
+        (opcode::PUT_LIST, _) => Known::OfKind(Kind::List),
+        (opcode::PUT_MAP_ASSOC, [_, map, ..]) => map.known.kind().map_or(Known::Nothing, Known::OfKind),
+        (opcode::GET_TUPLE_ELEMENT, [Value { known: Known::Parameter(number), .. }, ..])
+            if instruction.number(1) == Some(0) =>
+        {
+            Known::FirstElementOf(*number)
+        }
+        _ => Known::Nothing,
     }
 }
 

@@ -1,5 +1,6 @@
 //! The result of tracking a function: the places at which it refers to other code.
 
+use super::tags::Tags;
 use super::value::{Known, Value};
 use crate::beam::noise::Noise;
 use crate::libraries::LIBRARIES;
@@ -23,6 +24,7 @@ pub(crate) struct Trace {
     pub(crate) returns: Vec<Value>,
     /// What decides whether each of the `returns` is reached.
     pub(crate) exits: Vec<Value>,
+    pub(crate) tags_of_returns: Vec<Tags>,
     /// The arguments of each call and the operands of each map update, by the position of the instruction.
     pub(super) inputs: FxHashMap<usize, Vec<Known>>,
     /// The positions of the map updates.
@@ -39,6 +41,7 @@ pub(crate) struct Site {
     pub(crate) arguments: Vec<Value>,
     /// What decides whether the site is reached.
     pub(crate) condition: Value,
+    pub(crate) tags: Tags,
     /// Two versions of a function agree in this if they compute the target and the arguments alike.
     pub(crate) fingerprint: u64,
 }

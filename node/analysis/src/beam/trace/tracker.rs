@@ -3,6 +3,7 @@
 use super::branches::{Branches, Outcome, State};
 use super::registers::{Registers, discards_result};
 use super::site::{Context, Site, Target, Trace};
+use super::tags::Tags;
 use super::value::{Known, Origin, Value};
 use crate::beam::digest::digest;
 use crate::beam::file::code::{Literal, MAX_ARITY, ModuleCode, Resolved};
@@ -32,6 +33,9 @@ pub(super) struct Tracker<'c, 'b> {
     sites: Vec<Site>,
     results: Vec<Value>,
     exits: Vec<Value>,
+    tags_of_returns: Vec<Tags>,
+    /// What each outcome of the last instruction says about the tag.
+    tested_tags: Vec<Option<Tags>>,
     inputs: FxHashMap<usize, Vec<Known>>,
     map_updates: Vec<usize>,
 }
@@ -48,6 +52,8 @@ impl<'c, 'b> Tracker<'c, 'b> {
             sites: Vec::new(),
             results: Vec::new(),
             exits: Vec::new(),
+            tags_of_returns: Vec::new(),
+            tested_tags: Vec::new(),
             inputs: FxHashMap::default(),
             map_updates: Vec::new(),
         }
@@ -68,8 +74,10 @@ impl<'c, 'b> Tracker<'c, 'b> {
                 arriving.entry(*only).or_default().push(mem::take(&mut self.state));
                 continue;
             }
+            let mut tested_tags = mem::take(&mut self.tested_tags).into_iter();
             for (number, successor) in successors.iter().enumerate() {
                 let mut state = self.state.clone();
+                state.tags = tested_tags.next().flatten().unwrap_or(state.tags);
                 // The body of a `try` always runs. Its outcome is known only at its end.
                 if !opcode::installs_handler(self.instructions[position].opcode) {
                     state.outcomes = [Outcome { branch: position, number }].into();
@@ -84,6 +92,7 @@ impl<'c, 'b> Tracker<'c, 'b> {
             result: Value::computed("either", &self.results),
             returns: self.results,
             exits: self.exits,
+            tags_of_returns: self.tags_of_returns,
             inputs: self.inputs,
             map_updates: self.map_updates,
         })
@@ -145,6 +154,8 @@ impl<'c, 'b> Tracker<'c, 'b> {
         let inputs = self.state.registers.execute(instruction, &operands);
         self.may_raise_depending_on(&inputs);
         if outcome_count > 1 {
+            let tags = |number| Tags::after_test(instruction.opcode, &operands, number);
+            self.tested_tags = (0..outcome_count).map(tags).collect();
             let test = |number| test_of_outcome(instruction.opcode, number, &operands, &inputs);
             self.branches.add(position, &self.state.outcomes, &Vec::from_iter((0..outcome_count).map(test)));
         }
@@ -153,6 +164,7 @@ impl<'c, 'b> Tracker<'c, 'b> {
 
     fn add_return(&mut self, value: Value) {
         self.results.push(value);
+        self.tags_of_returns.push(self.state.tags.clone());
         self.exits.push(self.branches.condition(&self.state.outcomes));
     }
 
@@ -309,7 +321,8 @@ impl<'c, 'b> Tracker<'c, 'b> {
         };
         let origins = [Origin::Site(self.sites.len())].into();
         let condition = self.branches.condition(&self.state.outcomes);
-        self.sites.push(Site { is_call, target, arguments, condition, fingerprint });
+        let tags = self.state.tags.clone();
+        self.sites.push(Site { is_call, target, arguments, condition, tags, fingerprint });
         Value { fingerprint, origins, known: Known::Nothing }
     }
 

@@ -35,6 +35,8 @@ pub(crate) enum Known {
     OfKind(Kind),
     /// The value is the function's parameter with this number, unchanged.
     Parameter(u64),
+    /// The value is the first element of the parameter with this number.
+    FirstElementOf(u64),
     /// The value is the result of `self()`.
     OwnProcess,
 }
@@ -130,7 +132,7 @@ impl Known {
             Self::Constant(term) => Kind::of(term),
             Self::Tuple(elements) => Some(Kind::Tuple(elements.len() as u64)),
             Self::OfKind(kind) => Some(kind.clone()),
-            Self::Nothing | Self::Parameter(_) | Self::OwnProcess => None,
+            Self::Nothing | Self::Parameter(_) | Self::FirstElementOf(_) | Self::OwnProcess => None,
         }
     }
 
@@ -149,7 +151,11 @@ impl Known {
         match self {
             Self::Parameter(number) => vec![*number],
             Self::Tuple(elements) => elements.iter().flat_map(Self::parameters).collect(),
-            Self::Nothing | Self::Constant(_) | Self::OfKind(_) | Self::OwnProcess => Vec::new(),
+            Self::Nothing
+            | Self::Constant(_)
+            | Self::OfKind(_)
+            | Self::FirstElementOf(_)
+            | Self::OwnProcess => Vec::new(),
         }
     }
 

@@ -5,7 +5,7 @@ use crate::diff::modules::ChangedModule;
 use crate::releases::Programs;
 use relupd_release::ApplicationName;
 use relupd_release::function::{FunctionId, source_name};
-use relupd_release::verdict::{RestartCause, StartupSubject};
+use relupd_release::verdict::{Call, RestartCause, StartupSubject};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, VecDeque};
 
@@ -64,6 +64,9 @@ pub struct Users {
     pub keeping: BTreeSet<FunctionId>,
     /// The functions that only log or check it.
     pub ignoring: BTreeSet<FunctionId>,
+    /// The calls that they make for that.
+    #[serde(default)]
+    pub calls: BTreeSet<Call>,
 }
 
 impl Starters {

@@ -6,6 +6,8 @@ use super::readers::Readers;
 use crate::beam::Bodies;
 use crate::diff::applications::PrivateFile;
 use crate::diff::modules::ChangedModule;
+use crate::graph::{Step, describe_path};
+use crate::releases::Program;
 use crate::rules::comparison::Comparison;
 use crate::rules::processes::system_loops;
 use relupd_release::function::FunctionId;
@@ -118,11 +120,18 @@ impl Causes {
 
 impl Cause {
     /// The change that the processes of `module` have missed. `path` leads from their start to this cause.
-    pub(super) fn missed_by(&self, module: &str, description: String, path: &[FunctionId]) -> StartupChange {
+    pub(super) fn missed_by(
+        &self,
+        program: &Program<'_>,
+        module: &str,
+        description: String,
+        path: &[FunctionId],
+    ) -> StartupChange {
+        let steps = Vec::from_iter(path.iter().map(|function| (Step::Indirect, program.symbol(function))));
         StartupChange {
             cause: path.last().map_or(module, |function| &function.module).to_owned(),
             subject: if self.is_changed { StartupSubject::Code } else { StartupSubject::File },
-            path: path.iter().map(ToString::to_string).collect(),
+            path: describe_path(program, &steps),
             evidence: self.evidence.clone(),
             through: path.iter().map(|function| function.module.clone()).collect(),
             ..StartupChange::of_processes(module, description)

@@ -39,7 +39,8 @@ pub(super) fn find(
                     cause.description,
                     source_name(server)
                 );
-                let change = cause.missed_by(server, description, slice::from_ref(&function));
+                let change =
+                    cause.missed_by(comparison.from, server, description, slice::from_ref(&function));
                 changes.push(StartupChange { evidence: BTreeSet::new(), path: Vec::new(), ..change });
             }
         }

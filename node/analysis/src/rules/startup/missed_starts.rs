@@ -59,7 +59,7 @@ pub(super) fn find(
             }
             let description =
                 format!("{}, {}", cause.description, consequence(&changed, callback, root, is_shared));
-            let mut change = cause.missed_by(module, description, &path);
+            let mut change = cause.missed_by(program, module, description, &path);
             change.runs_at_boot = root == Root::Boot || started_at_boot.contains(module) || is_hosted;
             change.is_restartable = root.is_restartable();
             if is_hosted {
