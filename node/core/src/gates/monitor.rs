@@ -5,7 +5,8 @@ use super::activity::{Activity, Part, Subject};
 use super::exposure::Exposure;
 use super::history::{Baseline, History, PeerBaseline};
 use super::judgement::Judgement;
-use super::sample::{ProxyTotals, Sample};
+use super::outages::is_working;
+use super::sample::{ProxyTotals, Rates, Sample};
 use super::trial::Trial;
 use super::watch::{LateCrash, Watch};
 use crate::clock::Monotonic;
@@ -35,6 +36,8 @@ pub struct Monitor {
     is_sampling: bool,
     /// The proxy's totals at the last sample, unless that had telemetry or the app has changed since.
     proxy: Option<ProxyTotals>,
+    /// The running release's traffic since the last sample in which it did not work.
+    since_outage: Rates,
     /// The current trial, or the last one until its outcome is known.
     trial: Option<Trial>,
     /// What has begun here since the current rollout did.
@@ -130,7 +133,7 @@ impl Monitor {
                 }
             }
             Activity::Trial(subject) => {
-                self.trial = Some(Trial::new(subject.clone()));
+                self.trial = Some(Trial { since_outage: self.since_outage, ..Trial::new(subject.clone()) });
                 (self.began, self.asked_at, self.published) = (now, None, None);
             }
             // A restart keeps the slot, so the proxy's next totals may include responses of two instances.
@@ -156,6 +159,7 @@ impl Monitor {
         let kept = self.trial.take().filter(|trial| trial.subject.to.version == *version && !is_rolled_back);
         if self.history.baseline_of(version).is_none() {
             self.history.baseline = Some(Baseline::new(version.clone()));
+            self.since_outage = Rates::default();
         }
         let Some(trial) = kept else { return };
         trial.crashes.keys().for_each(|signature| self.history.settle(signature, version));
@@ -217,6 +221,11 @@ impl Monitor {
         self.watch(sample, at);
         self.history.note(sample, version, at);
         sample.signatures.iter().for_each(|crashes| self.history.settle(&crashes.signature, version));
+        let rates = &sample.rates;
+        let failed = rates.unanswered().max(rates.with_5xx());
+        // One request may simply be under way.
+        let works = failed <= 1 || is_working(failed, rates);
+        self.since_outage = if works { self.since_outage.plus(rates) } else { Rates::default() };
         let crashes = sample.signatures.iter().map(|crashes| (&crashes.signature, crashes.count));
         if let Some(baseline) = &mut self.history.baseline {
             // A restart has brought a collector that sees more.

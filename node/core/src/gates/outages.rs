@@ -1,5 +1,6 @@
 //! Decides whether the release makes most requests fail or hang, as opposed to a dependency that is briefly down.
 
+use super::history::SHORTEST_BASELINE;
 use super::sample::{HANG, Rates};
 use super::statistics::chance;
 use super::trial::{FailingPeriod, Trial};
@@ -40,11 +41,15 @@ pub(super) fn suspected(trial: &Trial, before: Rates, new_crashes: u64) -> Optio
     if is_shared && !is_by_release {
         return None;
     }
+    // An outage of the previous release that is over does not excuse this one.
+    let has_recovered = trial.since_outage.span >= SHORTEST_BASELINE && !trial.subject.goes_back;
+    let before =
+        if has_recovered && !is_working(failed(&before), &before) { trial.since_outage } else { before };
     let is_better = |then: &Rates, (least, level): (u64, f64)| {
         let by_chance = chance(failed(&here), failed(then), here.received() as f64 / then.received() as f64);
         // The release that a rollback leaves has passed its health checks, so it counts as working until shown otherwise.
         let is_likely = by_chance <= level || trial.subject.goes_back;
-        failed(&here) >= least && 10 * failed(then) <= then.received() && is_likely
+        failed(&here) >= least && is_working(failed(then), then) && is_likely
     };
     let (peers, elsewhere) = on_peers(trial, outage, true);
     let elsewhere = Some(elsewhere).filter(|rates| rates.received() > 0 && is_better(rates, (LEAST, LEVEL)));
@@ -70,6 +75,11 @@ pub(super) fn suspected(trial: &Trial, before: Rates, new_crashes: u64) -> Optio
         peers,
         outage: Some(if is_confirmed { Outage::Confirmed } else { Outage::Suspected }),
     })
+}
+
+/// Whether a release counts as working if this many of its requests fail.
+pub(super) fn is_working(failed: u64, rates: &Rates) -> bool {
+    10 * failed <= rates.received()
 }
 
 /// Whether most requests fail, many with a 5xx response, in the part of an outage that is not tolerated.

@@ -36,6 +36,8 @@ pub(super) struct Trial {
     /// Includes the crashes for whose signatures there was no room.
     pub(super) crash_count: u64,
     pub(super) outage: Option<FailingPeriod>,
+    /// The previous release's traffic on this node since it last had an outage.
+    pub(super) since_outage: Rates,
     pub(super) memory: MemoryTrend,
     /// Whether requests are reported. `None` before the first sample.
     pub(super) sees_requests: Option<bool>,
@@ -135,6 +137,7 @@ impl Trial {
             crashes,
             crash_count: 0,
             outage: None,
+            since_outage: Rates::default(),
             memory,
             sees_requests: None,
             is_counted_by_proxy: false,

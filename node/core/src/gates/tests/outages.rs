@@ -106,6 +106,15 @@ fn an_outage_does_not_fail_a_node_that_had_it_before_or_whose_spec_says_so() {
 }
 
 #[test]
+fn an_earlier_outage_excuses_a_release_only_while_it_lasts() {
+    for (recovered_for, fails) in [(0, false), (20, true)] {
+        let mut node = settled();
+        node.play(200, &errors(20)).play(recovered_for, &quiet());
+        assert_eq!(node.upgraded().play(9, &errors(20)).failure().is_some(), fails, "{recovered_for}");
+    }
+}
+
+#[test]
 fn an_outage_says_that_it_holds_the_bake_until_it_is_over() {
     let mut node = settled().upgraded();
     let warnings = node.play(4, &errors(20)).warnings();
