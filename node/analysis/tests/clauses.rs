@@ -38,8 +38,9 @@ fn a_message_reaches_only_the_clauses_with_its_tag() {
     for (message, expected) in [
         ("{get, Rate}", &[][..]),
         ("{note, Rate}", &["notes"]),
-        ("{put, Rate}", &["cart", "saved"]),
+        ("{put, Rate}", &["cart", "notes", "saved"]),
         ("{X, Rate}", &["cart", "notes", "saved"]),
+        ("{for_a_worker, Rate}", &["cart", "notes", "saved"]),
     ] {
         let page = format!("show(X) -> Rate = shop_tax:rate(), gen_server:call(cart, {message}).");
         assert_eq!(names(&[("cart", &cart), ("shop_page", &page)]), expected, "{message}");
@@ -79,6 +80,32 @@ fn a_changed_reply_reaches_only_the_clients_that_ask_for_it() {
             "handle_call(count, _, S) -> {{reply, S, S}}; handle_call(total, _, S) -> {total}. {other}"
         ));
         assert_eq!(names(&[("cart", &cart), ("shop_page", page)]), expected, "{total} {other}");
+    }
+}
+
+#[test]
+fn a_server_counts_for_a_reply_that_may_go_to_a_client_which_does_not_name_it() {
+    let cart = server("handle_call(total, _, S) -> {reply, S * 19, S}.");
+    for (address, expected) in [("cart", "totals"), ("Pid", "cart")] {
+        let page = format!("show(Pid) -> ets:insert(totals, {{Pid, gen_server:call({address}, total)}}).");
+        assert_eq!(names(&[("cart", &cart), ("shop_page", &page)]), [expected], "{address}");
+    }
+}
+
+#[test]
+fn a_hook_may_keep_a_broadcast_that_its_view_ignores() {
+    let page =
+        ("shop_page", "show() -> 'Elixir.Phoenix.PubSub':broadcast(bus, topic, {priced, shop_tax:rate()}).");
+    for (socket, is_holder) in
+        [("S", false), ("'Elixir.Phoenix.LiveView':attach_hook(S, a, handle_info, F)", true)]
+    {
+        let view = format!(
+            "'__live__'() -> #{{}}. handle_info(_, S) -> {{noreply, S}}.
+             mount(_, F, S) -> 'Elixir.Phoenix.PubSub':subscribe(bus, F), {{ok, {socket}}}."
+        );
+        let shop = Shop::with_edit(&[("shop_tax", "rate() -> 19."), ("view", &view), page], "19", "21");
+        let mut places = shop.changes().holders.unwrap().into_iter().map(|candidate| candidate.place);
+        assert_eq!(places.any(|place| place == Place::Connections("view".to_owned())), is_holder, "{socket}");
     }
 }
 

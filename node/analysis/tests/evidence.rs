@@ -71,6 +71,7 @@ fn code_that_ran_at_boot_only_matters_if_the_boot_may_have_kept_its_result() {
         ("{ok, {N, shop_options:check(20)}}", "init check", false),
         ("case shop_options:check(20) of ok -> {ok, N}; error -> ignore end", "init check", false),
         ("ok = file:write_file(N, atom_to_list(shop_options:check(20))), {ok, 0}", "init check", false),
+        ("logger:info(atom_to_list(shop_options:check(20))), {ok, N}", "init check", true),
         ("logger:info(\"19 ~p\", [N]), {ok, N}", "init", true),
         ("logger:info(\"~p\", [lists:nth(19, N)]), {ok, N}", "init", false),
         ("ok = shop_options:subscribe(), {ok, N}", "init subscribe", false),
@@ -82,10 +83,13 @@ fn code_that_ran_at_boot_only_matters_if_the_boot_may_have_kept_its_result() {
         let facts = changes.boot_facts();
         let found = (0..facts.len()).filter(|index| has_run(&facts[*index])).collect();
         let boot = Some(BootRecord { found, is_complete: true, ..BootRecord::default() });
-        let verdict = verdict(&changes, &Inspection { boot, ..vm(&changes, &[]) });
+        let older = Inspection { boot, ..vm(&changes, &[]) };
+        let makes_a_call = start.contains("check");
+        assert_eq!(verdict(&changes, &older).is_hot(), is_hot && !makes_a_call, "{start}");
+        let verdict = verdict(&changes, &Inspection { repeats_checks: true, ..older });
         assert_eq!(verdict.is_hot(), is_hot, "{start}, after {ran}: {verdict}");
-        let repeated = Vec::from_iter(verdict.checks.iter().map(|call| call.function.name.as_str()));
-        assert_eq!(repeated == ["check"], is_hot && start.contains("check"), "{start}");
+        let repeated = Vec::from_iter(verdict.checks.iter().map(|call| call.is_checked));
+        assert_eq!(repeated == [start.starts_with("ok")], is_hot && makes_a_call, "{start}");
     }
 }
 

@@ -106,7 +106,7 @@ const fn is_unserved(spec: &AppSpec) -> bool {
     spec.proxy.is_none() && spec.listen.is_none()
 }
 
-/// If listeners may move, each new address accounts for one that is gone.
+/// If listeners may move, each new port accounts for one that is gone.
 fn first_missing(
     expected: &BTreeSet<SocketAddr>,
     found: &BTreeSet<SocketAddr>,
@@ -115,9 +115,11 @@ fn first_missing(
     let covers = |new: &SocketAddr, old: &SocketAddr| {
         new.port() == old.port() && (new.ip() == old.ip() || new.ip().is_unspecified())
     };
-    let added = found.iter().filter(|new| !expected.iter().any(|old| covers(new, old))).count();
+    let added = found.iter().filter(|new| !expected.iter().any(|old| covers(new, old)));
+    let added = BTreeSet::from_iter(added.map(SocketAddr::port));
     let missing = Vec::from_iter(expected.iter().filter(|old| !found.iter().any(|new| covers(new, old))));
-    let have_moved = may_move && missing.len() <= added;
+    let have_moved =
+        may_move && BTreeSet::from_iter(missing.iter().map(|old| old.port())).len() <= added.len();
     missing.first().filter(|_| !have_moved).map(|address| **address)
 }
 

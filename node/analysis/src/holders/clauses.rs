@@ -2,9 +2,10 @@
 
 use super::code::Code;
 use super::inert;
-use super::messages;
+use super::messages::{self, Kind, Message};
 use super::processes::{Role, role};
-use crate::beam::{Interface, Known, Site, Tags, Trace, Value};
+use crate::beam::{Interface, Known, Site, Symbol, Tags, Trace, Value};
+use crate::graph::Via;
 use crate::libraries::{Effect, LIBRARIES};
 use crate::releases::Programs;
 use relupd_release::function::FunctionId;
@@ -21,11 +22,14 @@ pub(super) fn has_clauses(module: &Interface, export: &FunctionId) -> bool {
         }
 }
 
-/// Whether a message with one of these tags can change nothing in the process. Its clauses only compute a reply, and perhaps
-/// use a table.
-pub(super) fn leave_the_state(code: &Code<'_>, handler: &FunctionId, tags: &BTreeSet<String>) -> bool {
+/// Whether a message can change nothing in the process. Its clauses only compute a reply, and perhaps use a table.
+pub(super) fn leave_the_state(code: &Code<'_>, handler: &FunctionId, message: &Message) -> bool {
     let callback = code.traces(&handler.module).iter().find(|function| function.id == *handler);
-    callback.is_some_and(|callback| tags.iter().all(|tag| is_stateless(code, code.programs, callback, tag)))
+    let Some((callback, tags)) = callback.zip(message.tags.as_ref()) else { return false };
+    // A message without a clause of its own is probably meant for another process, unless it goes to all subscribers.
+    let is_meant = message.kind == Kind::Broadcast || tags.is_subset(&tags_of(callback));
+    let may_be_intercepted = code.analyzed[handler.module.as_str()].roles.is_live && code.attaches_hooks();
+    is_meant && !may_be_intercepted && tags.iter().all(|tag| is_stateless(code, code.programs, callback, tag))
 }
 
 fn is_stateless<'a>(code: &Code<'a>, programs: Programs<'a>, callback: &Trace, tag: &str) -> bool {
@@ -61,7 +65,9 @@ pub(super) fn differ_only_in_replies<'a>(
         let module = programs.traces(&handler.module);
         let callback = module.iter().find(|function| function.id == *handler)?;
         let mut stateful = tags_of(callback);
-        stateful.retain(|tag| !is_stateless(code, programs, callback, tag));
+        stateful.retain(|tag| {
+            !is_stateless(code, programs, callback, tag) || has_unknown_clients(code, handler, tag)
+        });
         let counts = |tags: &Tags| stateful.iter().chain(asked).any(|tag| tags.allow(tag));
         let sites = callback.sites.iter().filter(|site| counts(&site.tags));
         if sites.clone().any(|site| is_source(module, site)) {
@@ -79,6 +85,27 @@ pub(super) fn differ_only_in_replies<'a>(
         || code.programs.both().iter().any(|program| program.calls_of(symbol).waits(symbol));
     let own = rest(code.programs).filter(|_| !is_opaque);
     own.is_some() && own == rest(code.programs.reversed())
+}
+
+/// Whether the reply to a call with this tag may go to code that the graph does not connect with the server, such as a function
+/// that only has its pid. The server then has to count for whatever keeps that reply.
+fn has_unknown_clients(code: &Code<'_>, handler: &FunctionId, tag: &str) -> bool {
+    if !LIBRARIES.callbacks.for_calls.contains(handler) {
+        return false;
+    }
+    let callback = code.symbol(handler);
+    let edges = code.graph.edges_to(callback);
+    let is_client =
+        |function: Symbol| edges.iter().any(|edge| edge.via == Via::Message && edge.caller == function);
+    let is_known = |user: Symbol| {
+        let module = code.program.module_of(user).unwrap_or_default();
+        let is_foreign =
+            !code.is_analyzed(module) || (code.is_library(module) && !code.is_library(&handler.module));
+        let uses_a_helper =
+            module == handler.module && code.program.calls_of(user).callees_of(user).any(is_client);
+        user == callback || is_foreign || is_client(user) || uses_a_helper
+    };
+    tag == Tags::NONE || !code.graph.users_of(tag).into_iter().all(is_known)
 }
 
 /// Every tag that a callback tells apart, and one for all other messages.

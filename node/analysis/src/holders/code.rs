@@ -31,6 +31,7 @@ pub(super) struct Code<'a> {
     changed_applications: BTreeSet<&'a ApplicationName>,
     exports_by_name: OnceCell<FxHashMap<String, Vec<FunctionId>>>,
     configured_functions: OnceCell<Vec<FunctionId>>,
+    attaches_hooks: OnceCell<bool>,
 }
 
 impl<'a> Code<'a> {
@@ -65,6 +66,7 @@ impl<'a> Code<'a> {
             analyzed: program.interfaces().filter(|(module, _)| !program.is_listed(module)).collect(),
             exports_by_name: OnceCell::new(),
             configured_functions: OnceCell::new(),
+            attaches_hooks: OnceCell::new(),
         }
     }
 
@@ -164,6 +166,12 @@ impl<'a> Code<'a> {
             }
         }
         readers
+    }
+
+    /// Whether a LiveView may handle messages outside its own callbacks.
+    pub(super) fn attaches_hooks(&self) -> bool {
+        let attaches = |module: &&Interface| module.calls_one_of(&LIBRARIES.phoenix.attaches_hooks);
+        *self.attaches_hooks.get_or_init(|| self.analyzed.values().any(attaches))
     }
 
     /// The exports with this name in all analyzed modules.

@@ -165,9 +165,7 @@ pub(super) fn ignores_results(code: &Code<'_>, function: &Trace, is_source: impl
     if !function.sites.iter().filter(|site| is_source(site)).all(is_pure_call) {
         return false;
     }
-    let facts = |site| SiteFacts { edit: Taint::NONE, is_source: is_source(site), is_spawn: false };
-    let facts = Vec::from_iter(function.sites.iter().map(facts));
-    let taints = taint::of_sites(function, Taint::NONE, &facts);
+    let (facts, taints) = taints_from(function, is_source);
     let is_tainted = |value| taint::is_tainted(value, Taint::NONE, &facts, &taints);
     let has_one_result =
         function.returns.iter().all(|value| value.fingerprint == function.returns[0].fingerprint);
@@ -175,6 +173,19 @@ pub(super) fn ignores_results(code: &Code<'_>, function: &Trace, is_source: impl
     are_inert(&Purity::of(code, code.programs), function, &taints)
         && !function.returns.iter().any(is_tainted)
         && (only_checks || !function.exits.iter().any(is_tainted))
+}
+
+/// Whether the results of the sites that `is_source` selects decide if a function returns.
+pub(super) fn checks_results(function: &Trace, is_source: impl Fn(&Site) -> bool) -> bool {
+    let (facts, taints) = taints_from(function, is_source);
+    function.exits.iter().any(|exit| taint::is_tainted(exit, Taint::NONE, &facts, &taints))
+}
+
+fn taints_from(function: &Trace, is_source: impl Fn(&Site) -> bool) -> (Vec<SiteFacts>, Vec<Taint>) {
+    let facts = |site| SiteFacts { edit: Taint::NONE, is_source: is_source(site), is_spawn: false };
+    let facts = Vec::from_iter(function.sites.iter().map(facts));
+    let taints = taint::of_sites(function, Taint::NONE, &facts);
+    (facts, taints)
 }
 
 fn is_log(callee: &FunctionId) -> bool {

@@ -21,6 +21,7 @@ pub(super) struct Message {
 pub(super) enum Kind {
     Call,
     Cast,
+    Broadcast,
     Plain,
 }
 
@@ -38,7 +39,7 @@ impl Kind {
         match self {
             Self::Call => &LIBRARIES.callbacks.for_calls,
             Self::Cast => &LIBRARIES.callbacks.for_casts,
-            Self::Plain => &LIBRARIES.callbacks.for_messages,
+            Self::Broadcast | Self::Plain => &LIBRARIES.callbacks.for_messages,
         }
     }
 }

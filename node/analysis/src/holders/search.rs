@@ -200,8 +200,7 @@ impl<'a> Search<'a> {
         let Some(interface) = code.analyzed_module(module) else { return };
         let handlers = self.enter_clauses(interface, message, from);
         let leaves_the_state = |handler| {
-            clauses::has_clauses(interface, handler)
-                && message.tags.as_ref().is_some_and(|tags| clauses::leave_the_state(code, handler, tags))
+            clauses::has_clauses(interface, handler) && clauses::leave_the_state(code, handler, message)
         };
         let only_answers = !handlers.is_empty() && handlers.iter().all(leaves_the_state);
         if !only_answers {
@@ -243,9 +242,11 @@ impl<'a> Search<'a> {
         handlers
     }
 
-    /// The state says nothing about the next message, unless the process has caused that itself.
+    /// The state says nothing about the next message, unless the process has caused that itself, or has told a client about it.
     fn enter_with_state(&mut self, module: &Interface, callback: &FunctionId, from: Symbol) {
-        let message = if clauses::has_clauses(module, callback) { Taint::argument(0) } else { Taint::NONE };
+        let replies = module.exports_one_of(&LIBRARIES.callbacks.for_calls);
+        let message =
+            if clauses::has_clauses(module, callback) && !replies { Taint::argument(0) } else { Taint::NONE };
         self.enter_by(Step::State, callback, Taint::ARGUMENTS.without(message), from);
         if message != Taint::NONE && LIBRARIES.callbacks.for_messages.contains(callback) {
             self.enter_with_tags(Step::State, callback, clauses::foreign_tags(self.code, callback), from);

@@ -73,8 +73,8 @@ impl LibraryCall<'_> {
             Effect::Unknown if LIBRARIES.functions.reading_settings.contains(self.callee) => Vec::new(),
             Effect::Cache | Effect::Unknown => unknown(),
             Effect::View => self.other_views(),
-            Effect::Broadcast => vec![Sink::Subscribers(self.message())],
-            Effect::Track => vec![Sink::Subscribers(self.message()), Sink::Place(Place::Tracked)],
+            Effect::Broadcast => vec![self.subscribers()],
+            Effect::Track => vec![self.subscribers(), Sink::Place(Place::Tracked)],
             Effect::Session => sessions::stores(self.code).into_iter().map(Sink::of_sessions).collect(),
             Effect::Environment => other("the application environment".to_owned()),
             Effect::Table => self.tables().into_iter().map(Sink::Place).collect(),
@@ -137,6 +137,10 @@ impl LibraryCall<'_> {
             None if self.is_client_of_its_module() => vec![Sink::Mailbox(sender.clone(), self.message())],
             None => self.receivers_of_message(message),
         }
+    }
+
+    fn subscribers(&self) -> Sink {
+        Sink::Subscribers(Message { kind: Kind::Broadcast, ..self.message() })
     }
 
     fn message(&self) -> Message {

@@ -70,13 +70,18 @@ fn ignored_calls(code: &Code<'_>, caller: &FunctionId, callees: &[Symbol]) -> Op
     let is_source = |site: &Site| {
         code.analyzed_callee(module, site).is_some_and(|callee| callees.contains(&code.symbol(&callee)))
     };
+    let function = module.iter().find(|function| function.id == *caller)?;
+    let is_checked = inert::checks_results(function, is_source);
     let repeated = |site: &Site| {
         let function =
             code.analyzed_callee(module, site).filter(|one| code.graph.is_exported(code.symbol(one)))?;
         let arguments = site.arguments.iter().map(|argument| argument.known.term().cloned());
-        Some(Call { function, arguments: external::encode(&Term::List(arguments.collect::<Option<_>>()?)) })
+        Some(Call {
+            function,
+            is_checked,
+            arguments: external::encode(&Term::List(arguments.collect::<Option<_>>()?)),
+        })
     };
-    let function = module.iter().find(|function| function.id == *caller)?;
     let calls: Vec<_> =
         function.sites.iter().filter(|site| is_source(site)).map(repeated).collect::<Option<_>>()?;
     // A fun of the caller may make the call too.

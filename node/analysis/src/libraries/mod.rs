@@ -169,6 +169,7 @@ pub(crate) struct Phoenix {
     pub(crate) of_subscribed_channels: FunctionSet,
     pub(crate) of_trackers: FunctionSet,
     pub(crate) subscribes: CallSet,
+    pub(crate) attaches_hooks: CallSet,
     pub(crate) broadcasts_last_argument: CallSet,
     pub(crate) observes_responses: CallSet,
     pub(crate) asset_manifest: String,

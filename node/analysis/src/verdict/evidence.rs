@@ -16,7 +16,7 @@ pub(super) struct Remaining {
     pub(super) vm: Inspection,
     /// The functions that must still not have run when the code loads.
     pub(super) unrun: BTreeSet<FunctionId>,
-    /// The calls that must return the same after the load.
+    /// The calls that the load has to repeat.
     pub(super) checks: BTreeSet<Call>,
 }
 
@@ -35,12 +35,13 @@ impl Remaining {
             BootFact::Ran(function) => Some(function),
             _ => None,
         }));
-        let is_ignored = |Users { keeping, ignoring, .. }: &&Users| {
+        let is_ignored = |Users { keeping, ignoring, calls }: &&Users| {
             // Without a process, the old check may have failed.
             let has_passed =
                 |user: &FunctionId| !user.is("init", 1) || vm.processes.contains_key(&user.module);
             let ignoring = Vec::from_iter(ignoring.iter().filter(|user| ran.contains(user)));
             !ignoring.is_empty()
+                && (calls.is_empty() || vm.repeats_checks)
                 && ignoring.into_iter().all(has_passed)
                 && !keeping.iter().any(|user| ran.contains(user) || record.unfinished.contains(&user.module))
         };

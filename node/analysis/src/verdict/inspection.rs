@@ -53,6 +53,9 @@ pub struct Inspection {
     pub holders: Option<BTreeSet<(Place, u64)>>,
     /// `None` if the VM has no record of its boot.
     pub boot: Option<BootRecord>,
+    /// Whether a load can repeat the calls that the boot has checked. One that relupd 0.6.0 has started cannot.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub repeats_checks: bool,
     /// The watched functions that have run on no VM of the app's Erlang cluster.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub unrun: BTreeSet<FunctionId>,

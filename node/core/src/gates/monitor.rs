@@ -5,7 +5,7 @@ use super::activity::{Activity, Part, Subject};
 use super::exposure::Exposure;
 use super::history::{Baseline, History, PeerBaseline};
 use super::judgement::Judgement;
-use super::outages::is_working;
+use super::outages::shows_outage;
 use super::sample::{ProxyTotals, Rates, Sample};
 use super::trial::Trial;
 use super::watch::{LateCrash, Watch};
@@ -221,11 +221,11 @@ impl Monitor {
         self.watch(sample, at);
         self.history.note(sample, version, at);
         sample.signatures.iter().for_each(|crashes| self.history.settle(&crashes.signature, version));
-        let rates = &sample.rates;
-        let failed = rates.unanswered().max(rates.with_5xx());
-        // One request may simply be under way.
-        let works = failed <= 1 || is_working(failed, rates);
-        self.since_outage = if works { self.since_outage.plus(rates) } else { Rates::default() };
+        self.since_outage = if shows_outage(&sample.rates) {
+            Rates::default()
+        } else {
+            self.since_outage.plus(&sample.rates)
+        };
         let crashes = sample.signatures.iter().map(|crashes| (&crashes.signature, crashes.count));
         if let Some(baseline) = &mut self.history.baseline {
             // A restart has brought a collector that sees more.

@@ -77,8 +77,14 @@ pub(super) fn suspected(trial: &Trial, before: Rates, new_crashes: u64) -> Optio
     })
 }
 
+/// Whether one sample has too many errors, or mostly requests without a response. A few of those are simply under way.
+pub(super) fn shows_outage(rates: &Rates) -> bool {
+    !is_working(rates.with_5xx(), rates)
+        || (rates.unanswered() >= LEAST && rates.unanswered() > rates.answered())
+}
+
 /// Whether a release counts as working if this many of its requests fail.
-pub(super) fn is_working(failed: u64, rates: &Rates) -> bool {
+fn is_working(failed: u64, rates: &Rates) -> bool {
     10 * failed <= rates.received()
 }
 

@@ -182,8 +182,13 @@ fn jobs_to_clear(
 }
 
 /// The elements of a `relupd_checks:call()`.
-fn call(Call { function, arguments }: &Call) -> Vec<Term> {
-    vec![Term::atom(&function.module), Term::atom(&function.name), Term::Binary(arguments.as_slice().into())]
+fn call(Call { function, arguments, is_checked }: &Call) -> Vec<Term> {
+    vec![
+        Term::atom(&function.module),
+        Term::atom(&function.name),
+        Term::Binary(arguments.as_slice().into()),
+        boolean(*is_checked),
+    ]
 }
 
 fn tuples(all: impl Iterator<Item = Vec<Term>>) -> Term {

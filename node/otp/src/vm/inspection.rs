@@ -76,6 +76,8 @@ pub(super) fn request(changes: &Changes, hot: &HotPolicy) -> Term {
         ("timed", names(&changes.timed_servers)),
         ("functions", functions(&changes.watched_functions())),
         ("bystanders", functions(&changes.bystanders)),
+        ("checks", boolean(true)),
+        ("supervisors", boolean(true)),
         // Only the VMs that 0.6.0 started need these two.
         ("names_holders", boolean(true)),
         ("names_listers", boolean(true)),
@@ -315,6 +317,7 @@ fn add(
         ("waiting_at_boot", [module]) => record.waiting.extend([as_name(module)?]),
         // Only the daemons of 0.6.0 need this.
         ("thorough", []) => {}
+        ("repeats_checks", []) => seen.repeats_checks = true,
         ("old_funs", [module]) => seen.with_old_funs.extend([as_name(module)?]),
         ("idle_child", [module]) => seen.idle_children.extend([as_name(module)?]),
         ("boot_record", [is_complete]) => record.is_complete = *is_complete == boolean(true),

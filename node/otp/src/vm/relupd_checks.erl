@@ -6,25 +6,33 @@
 
 -define(CALL_MS, 500).
 
-%% The arguments are a list in the external format.
--type call() :: {module(), atom(), Arguments :: binary()}.
+%% The arguments are a list in the external format. A result that is only logged may differ.
+-type call() :: {module(), atom(), Arguments :: binary(), IsChecked :: boolean()}.
 -opaque results() :: [{call(), {returned, term()} | none}].
 
--spec results([call()]) -> results().
+%% Names the first function that fails, or takes too long.
+-spec results([call()]) -> {ok, results()} | {error, mfa()}.
 results(Calls) ->
-    [{Call, result(Call)} || Call <- Calls].
+    Results = [{Call, result(Call)} || Call <- Calls],
+    case lists:keyfind(none, 2, Results) of
+        false -> {ok, Results};
+        {Call, none} -> {error, function(Call)}
+    end.
 
 %% The first function that does not return what it did before.
 -spec first_difference(results()) -> mfa() | none.
 first_difference([]) ->
     none;
-first_difference([{{Module, Name, Arguments} = Call, Before} | Rest]) ->
-    case Before =/= none andalso result(Call) =:= Before of
-        true -> first_difference(Rest);
-        false -> {Module, Name, length(binary_to_term(Arguments))}
+first_difference([{Call, Before} | Rest]) ->
+    case result(Call) of
+        Before -> first_difference(Rest);
+        _Other -> function(Call)
     end.
 
-result({Module, Name, Arguments}) ->
+function({Module, Name, Arguments, _IsChecked}) ->
+    {Module, Name, length(binary_to_term(Arguments))}.
+
+result({Module, Name, Arguments, IsChecked}) ->
     {Asker, Tag} = {self(), make_ref()},
     {Pid, Monitor} = spawn_monitor(fun() ->
         try Asker ! {Tag, apply(Module, Name, binary_to_term(Arguments))} catch _:_ -> ok end
@@ -35,4 +43,4 @@ result({Module, Name, Arguments}) ->
         exit(Pid, kill),
         receive {'DOWN', Monitor, process, Pid, _Killed} -> ok end
     end,
-    receive {Tag, Value} -> {returned, Value} after 0 -> none end.
+    receive {Tag, Value} -> {returned, IsChecked andalso Value} after 0 -> none end.

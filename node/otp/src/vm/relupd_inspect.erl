@@ -38,6 +38,9 @@
                      uninterruptible => [module()],
                      holders => [relupd_holders:candidate()],
                      bystanders => [mfa()],
+                     %% A daemon fails on a finding that it does not know, so it asks for those about checks and supervisors.
+                     checks => true,
+                     supervisors => true,
                      jobs => relupd_jobs:description(),
                      %% The functions of which it matters whether they have ever run.
                      functions => [mfa()],
@@ -47,7 +50,7 @@
 
 -record(context, {changed :: #{module() => true},
                   watched :: #{module() => true},
-                  supervisors :: #{pid() => true},
+                  supervisors :: #{pid() => true} | unwanted,
                   %% The modules of all applications but those of OTP and Elixir, each with its application.
                   own :: #{module() => atom()},
                   loops :: relupd_sys:loops(),
@@ -77,6 +80,7 @@ observe(#{changed := Changed, watched := Watched, children := Names, shapes := S
         ++ [{old_code, Module} || {Module, _Runners} <- relupd_processes:lingering(Changed)]
         ++ [{thorough} | [{old_funs, Module} || Module <- OldFuns]]
         ++ [{idle_child, Module} || Watched =/= [], Module <- relupd_children:idle(Names), lists:member(Module, Watched)]
+        ++ [{repeats_checks} || is_map_key(checks, Request)]
         ++ relupd_boot:evidence(Boot)
         ++ relupd_boot:listers(Boot)
         ++ relupd_tables:stored(Shapes, Platform),
@@ -97,7 +101,10 @@ context(#{changed := Changed, watched := Watched, shapes := Shapes, loops := Loo
     Set = fun(Keys) -> maps:from_keys(Keys, true) end,
     #context{changed = Set(Changed),
              watched = Set(Watched),
-             supervisors = Set([Pid || Watched =/= [], Pid <- relupd_children:supervisors()]),
+             supervisors = case Request of
+                 #{supervisors := true} when Watched =/= [] -> Set(relupd_children:supervisors());
+                 #{} -> unwanted
+             end,
              own = maps:from_list(Own),
              loops = Set(Loops),
              search = search_for(Shapes, Funs, Near),
@@ -210,8 +217,8 @@ look(#{pid := Pid, dictionary := Dictionary} = Process, first, IsLast, Context) 
     Watched = [Module || Module <- names(Process), is_map_key(Module, Context#context.watched)],
     Counted = [{process, Module} || Module <- Watched]
         ++ [{started_later, Module} || Module <- Watched, not relupd_boot:knows(Pid)]
-        ++ [{unsupervised, Module} || Module <- Watched, {parent, Parent} <- [erlang:process_info(Pid, parent)],
-                                      not is_map_key(Parent, Context#context.supervisors)]
+        ++ [{unsupervised, Module} || Module <- Watched, #{} = Supervisors <- [Context#context.supervisors],
+                                      {parent, Parent} <- [erlang:process_info(Pid, parent)], not is_map_key(Parent, Supervisors)]
         ++ [{unconvertible, Module} || Module <- Watched, is_wrapped(Module, Process)],
     Held = [One || Dictionary =/= [], Query <- query(Process, Context),
                    One <- held(other_holder(Process, Context), names(Process), relupd_terms:find(Dictionary, shared, Query), Context)],

@@ -31,7 +31,7 @@
                  boot := [{relupd_boot:fact(), [mfa()]}] | unknown,
                  %% The functions that must never have run.
                  unrun => [mfa()],
-                 %% The calls that must return the same after the load.
+                 %% The calls of the boot to repeat before and after the load.
                  checks => [relupd_checks:call()],
                  %% Whether anything may outlive the load that the old code has made.
                  keeps_state => boolean(),
@@ -48,8 +48,11 @@ load(#{loads := Loads, removes := Removes, loops := Loops} = Job) ->
         Prepared = prepare([{Module, File} || {Module, File, _Old} <- Loads]),
         [throw({restart, ["a process still runs an earlier version of ", name(Module)]})
          || Module <- modules(Job) ++ Removes, not code:soft_purge(Module)],
+        Checked = case relupd_checks:results(maps:get(checks, Job, [])) of
+            {ok, Results} -> Job#{results => Results};
+            {error, Function} -> throw({restart, ["cannot repeat the call to ", relupd_work:function(Function), " that the boot has made"]})
+        end,
         Connections = urgent_connections(Job),
-        Checked = Job#{results => relupd_checks:results(maps:get(checks, Job, []))},
         Load = fun(Point) -> load_at(Point, Prepared, Connections, Checked) end,
         case Job of
             #{work := Work} -> relupd_safe_point:reach(Work, Loops, Load);

@@ -32,7 +32,7 @@ pub struct UpgradeVerdict {
     /// The functions that have never run, if the verdict relies on that. The load checks them again.
     #[serde(skip)]
     pub unrun: BTreeSet<FunctionId>,
-    /// The calls that the boot has only checked or logged. They must return the same once the new code is loaded.
+    /// The calls that the boot has only checked or logged. The load repeats them.
     #[serde(skip)]
     pub checks: BTreeSet<Call>,
 }
@@ -43,6 +43,8 @@ pub struct Call {
     pub function: FunctionId,
     /// A list in the external term format.
     pub arguments: Vec<u8>,
+    /// Whether the result must stay the same. Otherwise the call only has to return.
+    pub is_checked: bool,
 }
 
 /// The holders that exist and are not renewed, in words.
