@@ -21,7 +21,7 @@ pub(super) struct Disks {
     /// `three` or `midway`.
     cluster: PathBuf,
     /// The variables that set a process's clock back to a time at which the certificates were valid.
-    clock: [(&'static str, String); 3],
+    clock: [(&'static str, String); 4],
     daemons: Vec<Child>,
     /// All disks name the same folder and addresses, so only one test can use them at a time.
     _lock: File,
@@ -44,6 +44,8 @@ impl Disks {
             ("LD_PRELOAD", crate::support::libfaketime().to_string_lossy().into_owned()),
             ("FAKETIME", format!("{offset:+}")),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+            // Each process that is killed would leave two files in /dev/shm.
+            ("FAKETIME_DISABLE_SHM", "1".to_owned()),
         ];
         Self { cluster: Path::new(FOLDER).join(cluster), clock, daemons: Vec::new(), _lock: lock }
     }
