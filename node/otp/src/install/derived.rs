@@ -175,7 +175,7 @@ fn jobs_to_clear(
     hot: &HotPolicy,
     options: HotOptions,
 ) -> Option<Term> {
-    let since = options.rollout_began.map_or(0, |began| began.as_second());
+    let since = options.rollout_began.map_or(0, |began| began.as_millisecond());
     let limits = [("patience", millis(options.job_patience)), ("since", Term::Integer(since.into()))];
     let description = jobs_in_the_way(changes, &hot.accepted(), changes.is_unused(&verdict.unrun))?;
     Some(map(description.into_iter().chain(limits)))

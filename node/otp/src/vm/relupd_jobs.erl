@@ -23,7 +23,7 @@
                          work := #{module() => [atom()]},
                          %% How long to wait for a job that must not be ended, in milliseconds.
                          patience => non_neg_integer(),
-                         %% When the rollout began, in seconds since 1970.
+                         %% When the rollout began, in milliseconds since 1970.
                          since => integer()}.
 
 -record(queue, {pid :: pid(),
@@ -35,7 +35,7 @@
               %% How long a stop of the app would wait for it, in milliseconds.
               grace :: non_neg_integer(),
               is_last_attempt :: boolean(),
-              %% When its earlier attempts were killed, in seconds since 1970.
+              %% When its earlier attempts were killed, in milliseconds since 1970.
               killed_at :: [integer()]}).
 
 -opaque rules() :: {Changed :: [module()], relupd_holders:frames(), Work :: #{module() => [atom()]}}.
