@@ -144,7 +144,7 @@ impl Shipped {
 /// Reads the output of a VM that has run the providers. Errors never quote the output: a provider that crashes prints
 /// its arguments, including the configuration's secrets.
 pub(super) fn completed(HelperOutput { status, printed, .. }: &HelperOutput) -> Result<Vec<u8>, LaunchError> {
-    // Providers may also print output. The result follows a marker.
+    // Providers may also print output, and their log may come last. The result is the line after a marker.
     let after = |mark| printed.rsplit_once(mark).map(|(_, rest): (&str, &str)| rest.trim_start());
     let Some(status) = status else {
         let reason = format!("its providers timed out after {PROVIDERS_TIMEOUT:?}");
@@ -152,7 +152,8 @@ pub(super) fn completed(HelperOutput { status, printed, .. }: &HelperOutput) -> 
     };
     if status.success() {
         // The providers have succeeded, so a result that relupd cannot parse says nothing about a boot.
-        let configuration = check_readable(after(MARK).unwrap_or_default().into())
+        let result = after(MARK).and_then(|rest| rest.split_inclusive('\n').next());
+        let configuration = check_readable(result.unwrap_or_default().into())
             .map_err(|_| LaunchError::NotStorable { keys: "an unknown key".to_owned() })?;
         let keys = after(NO_FILE).and_then(|rest| rest.lines().next());
         let comment = keys.map(|keys| format!("{LEFT_OUT}{}\n", paths(keys))).unwrap_or_default();
@@ -189,5 +190,19 @@ fn check_readable(configuration: Vec<u8>) -> Result<Vec<u8>, LaunchError> {
             let reason = "cannot parse the completed configuration".to_owned();
             Err(LaunchError::OnlyAtBoot { reason })
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::ExitStatus;
+
+    #[test]
+    fn a_log_entry_may_follow_the_result() {
+        let printed =
+            format!("before{MARK}[{{shop,[]}}].\n\n12:00:00.000 [warning] No captcha is configured.\n");
+        let output = HelperOutput { status: Some(ExitStatus::default()), printed, errors: String::new() };
+        assert_eq!(completed(&output).unwrap(), b"[{shop,[]}].\n");
     }
 }
