@@ -118,6 +118,33 @@ fn a_file_that_no_start_has_read_has_no_reader_there() {
 }
 
 #[test]
+fn a_function_that_keeps_to_one_directory_reads_no_file_in_another() {
+    let join = |path: &str| format!("filename:join(code:priv_dir(shop), {path})");
+    for (path, is_reader) in [
+        (join("\"seeds/users.json\""), false),
+        ("'Elixir.Application':app_dir(shop, <<\"priv/seeds/users.json\">>)".to_owned(), false),
+        (join("\"reports/index.json\""), true),
+        (join("\"index.json\""), true),
+        (join("\"seeds/../reports/index.json\""), true),
+        (join("\"*/index.json\""), true),
+        (join("Name"), true),
+        (format!("[{}, code:priv_dir(shop)]", join("\"seeds/users.json\"")), true),
+        (
+            "(fun(Priv) -> {filename:join(Priv, \"seeds/users.json\"), [Priv]} end)(code:priv_dir(shop))"
+                .to_owned(),
+            true,
+        ),
+    ] {
+        let feed = server(&format!(
+            "init(_) -> {{ok, 0}}. handle_cast(Name, _) -> {{noreply, {{Name, file:read_file({path})}}}}."
+        ));
+        let mut shop = Shop::with_edit(&[("feed", &feed)], "19", "21");
+        shop.add_changed_file("lib/shop-1/priv/reports/sales.json");
+        assert_eq!(feeds_server(&shop.changes()), is_reader, "{path}");
+    }
+}
+
+#[test]
 fn a_change_that_has_never_run_has_no_holder_and_is_checked_again_at_a_safe_point() {
     let feed =
         server("init(_) -> {ok, 0}. handle_cast(_, _) -> {noreply, limit()}. limit() -> lists:sum([19]).");

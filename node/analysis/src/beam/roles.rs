@@ -16,6 +16,8 @@ pub(crate) struct Roles {
     pub(crate) is_plug: bool,
     pub(crate) is_controller: bool,
     pub(crate) has_components: bool,
+    /// The module is a view in the style of `Phoenix.View`, which came before components.
+    has_templates: bool,
     pub(crate) has_struct: bool,
     pub(crate) is_protocol: bool,
     /// The module implements a protocol for one type.
@@ -38,6 +40,7 @@ impl Roles {
             is_plug: roles.plug.is_covered_by(exports),
             is_controller: roles.controller.is_covered_by(exports),
             has_components: roles.components.is_covered_by(exports),
+            has_templates: roles.templates.is_covered_by(exports),
             has_struct: roles.struct_definition.is_covered_by(exports),
             is_protocol: roles.protocol.is_covered_by(exports),
             is_implementation: roles.implementation.is_covered_by(exports),
@@ -55,6 +58,11 @@ impl Roles {
     /// Whether only Phoenix calls the module's callbacks, for one request, event or render at a time.
     pub(crate) const fn is_called_by_phoenix(self) -> bool {
         self.has_connections() || self.is_plug || self.has_components
+    }
+
+    /// Whether Phoenix puts what it gets from the module into a response.
+    pub(crate) const fn responds(self) -> bool {
+        self.is_called_by_phoenix() || self.has_templates
     }
 
     /// Whether this callback of the module sets up a connection, or decides who may have one.

@@ -93,7 +93,8 @@ impl Sources<'_> {
             if !fits {
                 return None;
             }
-            Some(code.symbol(function)).filter(|symbol| self.functions.contains(*symbol))
+            Some(code.symbol(function))
+                .filter(|symbol| self.functions.contains(*symbol) && code.may_know(caller, &function.module))
         };
         match (module, name) {
             (_, Some(name)) => code.exports_named(name).iter().find_map(if_affected),

@@ -137,7 +137,7 @@ impl<'a> Walk<'a> {
         let is_phoenix = !code.is_analyzed(&caller.module)
             || caller_roles.is_router
             || LIBRARIES.phoenix.names_views.contains(&caller);
-        if (is_phoenix && roles.is_called_by_phoenix())
+        if (is_phoenix && roles.responds())
             || (module.role == Some(Role::Connection) && edge.via == Via::Callback)
         {
             return false;

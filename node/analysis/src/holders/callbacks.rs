@@ -30,7 +30,10 @@ fn is_called_by_otp(module: &Interface, export: &FunctionId) -> bool {
 
 /// Whether other code or the configuration has both the function's module and its name as values.
 fn is_named(code: &Code<'_>, function: &FunctionId) -> bool {
-    code.configured_functions().contains(function) || code.graph.is_named_by_other_code(function)
+    // Most code has `error` or `stop` as a value, and means no function by it.
+    let is_distinctive = !LIBRARIES.values.common_atoms.contains(&function.name);
+    code.configured_functions().contains(function)
+        || (is_distinctive && code.graph.is_named_by_other_code(function))
 }
 
 /// Whether the library has the function's name as a value, and no other module calls the function by name.

@@ -1,6 +1,7 @@
 //! The code of the running release, divided into the modules that the search *analyzes* and the libraries that it looks up
 //! in `libraries.toml`.
 
+use super::strangers::Mentions;
 use crate::beam::{Interface, Site, Symbol, Target, Trace};
 use crate::diff::modules::changed_functions;
 use crate::graph::CallGraph;
@@ -28,6 +29,7 @@ pub(super) struct Code<'a> {
     pub(super) follows_starts: bool,
     /// The modules that `libraries.toml` does not list.
     pub(super) analyzed: BTreeMap<&'a str, &'a Interface>,
+    pub(super) mentions: Mentions,
     changed_applications: BTreeSet<&'a ApplicationName>,
     exports_by_name: OnceCell<FxHashMap<String, Vec<FunctionId>>>,
     configured_functions: OnceCell<Vec<FunctionId>>,
@@ -64,6 +66,7 @@ impl<'a> Code<'a> {
             file_readers,
             follows_starts,
             analyzed: program.interfaces().filter(|(module, _)| !program.is_listed(module)).collect(),
+            mentions: Mentions::default(),
             exports_by_name: OnceCell::new(),
             configured_functions: OnceCell::new(),
             attaches_hooks: OnceCell::new(),
@@ -231,8 +234,8 @@ impl<'a> Code<'a> {
             return if is_harmless { Some(Vec::new()) } else { None };
         }
         let name = name?;
-        let mut callees =
-            Vec::from_iter(self.exports_named(name).iter().filter(|export| fits(export)).cloned());
+        let may_be_meant = |export: &&FunctionId| fits(export) && self.may_know(caller, &export.module);
+        let mut callees = Vec::from_iter(self.exports_named(name).iter().filter(may_be_meant).cloned());
         // A parser's handler has a `handle_event/3` too, but only Phoenix calls that of a view.
         if self.is_library(caller) {
             callees.retain(|function| !self.analyzed[function.module.as_str()].roles.has_connections());

@@ -28,6 +28,7 @@ mod routes;
 mod search;
 mod sessions;
 mod sinks;
+mod strangers;
 mod tables;
 mod taint;
 mod users;

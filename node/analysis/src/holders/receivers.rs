@@ -65,9 +65,11 @@ fn of_tag(code: &Code<'_>, sender: &str, sent_with: &FunctionId, tag: &str) -> O
     let callbacks = Kind::sent_with(sent_with).callbacks();
     // A library knows no tag of another library, unless the app passes messages between them.
     let may_receive = |module: &str| {
-        !code.is_library(sender)
-            || !code.is_library(module)
-            || code.program.application(module) == code.program.application(sender)
+        if code.is_library(sender) && code.is_library(module) {
+            code.program.application(module) == code.program.application(sender)
+        } else {
+            code.may_know_processes(sender, module)
+        }
     };
     let mut receivers = Vec::new();
     for name in code.graph.modules_with_name(tag).into_iter().filter(|name| may_receive(name)) {
@@ -92,8 +94,8 @@ fn of_tag(code: &Code<'_>, sender: &str, sent_with: &FunctionId, tag: &str) -> O
     if receivers.is_empty() && !is_offer {
         return None;
     }
-    for (name, module) in code.analyzed.iter().filter(|(name, _)| may_receive(name)) {
-        if takes_any_message(code, module, callbacks) {
+    for (name, module) in &code.analyzed {
+        if takes_any_message(code, module, callbacks) && may_receive(name) {
             receivers.push(Receiver::Processes((*name).to_owned()));
         }
     }

@@ -24,8 +24,7 @@ pub(super) fn add_all<'a>(search: &mut Search<'a>, code: &Code<'a>, affected: &A
     let mut first_responder = None;
     for (name, functions) in by_module {
         let module = code.analyzed[name];
-        let has_callbacks =
-            role(module).is_some() || module.roles.is_called_by_phoenix() || module.can_be_child();
+        let has_callbacks = role(module).is_some() || module.roles.responds() || module.can_be_child();
         if !has_callbacks && !code.graph.configuration.may_name_module(name) {
             continue;
         }
@@ -33,7 +32,7 @@ pub(super) fn add_all<'a>(search: &mut Search<'a>, code: &Code<'a>, affected: &A
             functions.iter().filter(|one| affected.functions.contains(**one) && code.graph.is_exported(**one))
         {
             add_receivers_of_result(search, code, affected, export);
-            if module.roles.is_called_by_phoenix() {
+            if module.roles.responds() {
                 first_responder.get_or_insert(export);
             }
         }

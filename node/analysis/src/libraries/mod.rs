@@ -106,6 +106,7 @@ pub(crate) struct RoleExports {
     pub(crate) plug: FunctionSet,
     pub(crate) controller: FunctionSet,
     pub(crate) components: FunctionSet,
+    pub(crate) templates: FunctionSet,
     pub(crate) struct_definition: FunctionSet,
     pub(crate) protocol: FunctionSet,
     pub(crate) implementation: FunctionSet,
@@ -329,6 +330,9 @@ pub(crate) struct Applications {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Files {
     pub(crate) finding_priv: CallSet,
+    pub(crate) returning_priv: CallSet,
+    pub(crate) finding_a_path: CallSet,
+    pub(crate) joining_paths: CallSet,
     pub(crate) finding_the_root: CallSet,
     pub(crate) not_read_at_start: Vec<String>,
 }

@@ -9,6 +9,7 @@ mod boot;
 mod causes;
 mod change;
 mod deferred;
+mod directories;
 mod missed_starts;
 mod readers;
 mod roots;

@@ -1,16 +1,18 @@
 //! Finds the functions that may read a changed file in `priv`.
 
 use super::change::StartupChange;
+use super::directories;
 use crate::beam::file_name;
 use crate::diff::applications::PrivateFile;
 use crate::libraries::LIBRARIES;
-use crate::releases::Program;
+use crate::releases::{Program, Programs};
 use crate::rules::comparison::Comparison;
 use crate::rules::shapes::{Shape, ShapeChange};
 use relupd_release::ApplicationName;
 use relupd_release::function::{FunctionId, source_name};
 use relupd_release::verdict::{StartupSubject, first_few};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 /// The functions that may read one of the changed files.
 pub(crate) struct FileReaders {
@@ -30,6 +32,8 @@ struct ReadersInApplication {
     naming: BTreeMap<String, BTreeSet<FunctionId>>,
     /// The functions that ask where `priv` is.
     finding_priv: BTreeSet<FunctionId>,
+    /// Those of them that keep to some directories in it.
+    directories: BTreeMap<FunctionId, BTreeSet<String>>,
 }
 
 impl<'a> Readers<'a> {
@@ -39,7 +43,7 @@ impl<'a> Readers<'a> {
             file_names.entry(&file.application).or_default().insert(file_name(&file.path));
         }
         let search = |(application, names)| {
-            (application, ReadersInApplication::of(comparison.from, application, &names))
+            (application, ReadersInApplication::of(comparison.programs(), application, &names))
         };
         Self { by_application: file_names.into_iter().map(search).collect() }
     }
@@ -47,13 +51,16 @@ impl<'a> Readers<'a> {
     /// The functions that name a file, and those that may find `priv` for them.
     pub(super) fn of_file(&self, file: &PrivateFile) -> BTreeSet<&FunctionId> {
         let mut readers = BTreeSet::from_iter(self.functions_naming(file));
-        let finding_priv = &self.by_application[&file.application].finding_priv;
+        let ReadersInApplication { finding_priv, directories, .. } = &self.by_application[&file.application];
         let is_read_on_demand =
             LIBRARIES.files.not_read_at_start.iter().any(|directory| file.path.starts_with(directory));
         // A function that does not look the directory up may have been given one that was looked up at start.
         let is_found_anew = !readers.is_empty() && readers.iter().all(|reader| finding_priv.contains(reader));
         if !is_read_on_demand && !is_found_anew {
-            readers.extend(finding_priv);
+            let has_the_file = |directory: &String| Path::new(&file.path).starts_with(directory);
+            let may_get_there =
+                |reader: &&FunctionId| directories.get(reader).is_none_or(|own| own.iter().any(has_the_file));
+            readers.extend(finding_priv.iter().filter(may_get_there));
         }
         readers
     }
@@ -127,7 +134,8 @@ impl<'a> Readers<'a> {
 }
 
 impl ReadersInApplication {
-    fn of(program: &Program<'_>, application: &ApplicationName, file_names: &BTreeSet<&str>) -> Self {
+    fn of(programs: Programs<'_>, application: &ApplicationName, file_names: &BTreeSet<&str>) -> Self {
+        let program = programs.from;
         let mut readers = Self::default();
         for module in program.module_names().filter(|module| program.application(module) == Some(application))
         {
@@ -147,6 +155,9 @@ impl ReadersInApplication {
                 }
             }
         }
+        let with_directories =
+            |function: &FunctionId| Some((function.clone(), directories::looked_up_by(programs, function)?));
+        readers.directories = readers.finding_priv.iter().filter_map(with_directories).collect();
         readers
     }
 }
