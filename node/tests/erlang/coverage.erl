@@ -78,7 +78,31 @@ check(peers, [Port]) ->
     ok = peer:stop(element(1, C)),
     Restarted = peer(3, Port),
     lists:foreach(fun(Other) -> connect(Restarted, Other) end, [A, B]),
-    [[] = call(One, relupd_coverage, unrun, [?BOTH, 5000]) || One <- [A, Restarted]].
+    [[] = call(One, relupd_coverage, unrun, [?BOTH, 5000]) || One <- [A, Restarted]];
+check(overlap, [Port]) ->
+    [Old, New, Next, Last] = [peer(Number, Port) || Number <- [1, 2, 3, 4]],
+    1 = call(Old, shop, first, []),
+    overlap(Old, New, [?SECOND]),
+    stop(Old, New, init, stop),
+    [?SECOND] = call(New, relupd_coverage, unrun, [?BOTH, 5000]),
+    overlap(New, Next, [?SECOND]),
+    stop(New, Next, init, stop),
+    ?BOTH = call(Next, relupd_coverage, unrun, [?BOTH, 5000]),
+    %% A VM that is killed hands nothing over.
+    overlap(Next, Last, ?BOTH),
+    stop(Next, Last, erlang, halt),
+    [] = call(Last, relupd_coverage, unrun, [?BOTH, 5000]).
+
+overlap({_, OldNode} = Old, {_, NewNode} = New, Unrun) ->
+    Roster = #{peers => maps:from_keys([OldNode, NewNode], #{seat => 1, is_expected => true})},
+    ok = call(Old, persistent_term, put, [relupd_cluster, #{roster => Roster, boot_script => "start"}]),
+    connect(New, Old),
+    await(New, Unrun).
+
+stop({Pid, Node}, Other, Module, Function) ->
+    peer:cast(Pid, Module, Function, []),
+    IsGone = fun(_Try) -> not lists:member(Node, call(Other, erlang, nodes, [])) orelse timer:sleep(100) =/= ok end,
+    true = lists:any(IsGone, lists:seq(1, 300)).
 
 %% In the order of a boot script.
 boot() ->

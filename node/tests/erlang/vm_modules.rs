@@ -63,6 +63,12 @@ mod needs_newest_otp {
         let addresses = [1, 2, 3].map(|last| Ipv4Addr::new(127, 0, 0, last));
         check(&["peers", &relupd_sys::test_ports::free_port(&addresses).unwrap().to_string()]);
     }
+
+    #[test]
+    fn a_vm_inherits_the_flags_of_the_one_that_it_replaces_by_overlap() {
+        let addresses = [1, 2, 3, 4].map(|last| Ipv4Addr::new(127, 0, 0, last));
+        check(&["overlap", &relupd_sys::test_ports::free_port(&addresses).unwrap().to_string()]);
+    }
 }
 
 #[test]

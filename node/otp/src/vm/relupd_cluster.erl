@@ -6,7 +6,7 @@
 %% The process is a child of the kernel's net_sup, and its end would be the VM's: nothing in its loop may fail.
 -module(relupd_cluster).
 
--export([boot_script/0, roster/0, verify/3, any_host/2, await_peers/0, connections/0]).
+-export([boot_script/0, roster/0, verify/3, any_host/2, await_peers/0, connections/0, other_life/0]).
 -export([start_link/0, init/0, register_node/2, register_node/3, listen_port_please/2, address_please/3,
          port_please/2, port_please/3, names/0, names/1]).
 
@@ -173,8 +173,14 @@ await_attempt(Monitor, Until) ->
     end.
 
 meet_other_life() ->
-    #{seat := Own} = maps:get(node(), maps:get(peers, roster())),
-    [spawn(net_kernel, connect_node, [Node]) || {Node, #{seat := Seat}} <- possible(), Seat =:= Own, Node =/= node()].
+    [spawn(net_kernel, connect_node, [Node]) || Node <- other_life()].
+
+%% The name of the VM that runs beside this one during an overlap. There is none if relupd does not manage the distribution.
+-spec other_life() -> [node()].
+other_life() ->
+    [Node || boot_script() =/= none,
+             #{seat := Own} <- [maps:get(node(), maps:get(peers, roster()), none)],
+             {Node, #{seat := Seat}} <- possible(), Seat =:= Own, Node =/= node()].
 
 await(Condition) ->
     Condition() orelse receive after 1 -> await(Condition) end.

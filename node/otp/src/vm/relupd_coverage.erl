@@ -4,13 +4,15 @@
 %% a table keeps them. Whatever is uncertain counts as having run.
 -module(relupd_coverage).
 -export([enable/0, start/0, unrun/2, save/1, lose/0, lose_if_in_use/2]).
--export([init/1, report/2]).
+-export([start_link/0, init/1, report/2, inherit/2]).
 
 %% The compiler of OTP 25 does not know these functions.
 -dialyzer({no_missing_calls, [enable/0, flags/1]}).
 
 %% For a peer to say which VM it is.
 -define(IDENTIFY_MS, 5000).
+%% For the VM that takes this one's place to accept its flags.
+-define(HAND_OVER_MS, 2000).
 
 %% A node, and the number that tells its VM from earlier ones with that name.
 -type peer() :: {node(), Creation :: integer() | unknown}.
@@ -29,30 +31,52 @@ enable() ->
 start() ->
     case whereis(?MODULE) =:= undefined andalso os:getenv("RELUPD_COVERAGE") =/= "off" andalso flags(?MODULE) =/= unsupported of
         true ->
-            {Keeper, Monitor} = spawn_monitor(?MODULE, init, [self()]),
-            receive {Keeper, started} -> ok; {'DOWN', Monitor, _, _, _} -> ok end,
-            true = erlang:demonitor(Monitor, [flush]),
+            %% This supervisor stops after all applications, and before the distribution.
+            Keeper = #{id => ?MODULE, start => {?MODULE, start_link, []}, restart => temporary, shutdown => ?HAND_OVER_MS},
+            _ = supervisor:start_child(kernel_safe_sup, Keeper),
             ok;
         false ->
             ok
     end.
 
+-spec start_link() -> {ok, pid()} | {error, term()}.
+start_link() ->
+    proc_lib:start_link(?MODULE, init, [self()]).
+
 %% The table lives as long as this process, which notes every VM that has been connected.
 -spec init(pid()) -> no_return().
-init(Starter) ->
+init(Supervisor) ->
+    process_flag(trap_exit, true),
     true = register(?MODULE, self()),
     ?MODULE = ets:new(?MODULE, [named_table, public, bag]),
     ok = net_kernel:monitor_nodes(true),
-    Starter ! {self(), started},
+    proc_lib:init_ack({ok, self()}),
     lists:foreach(fun identify/1, nodes()),
-    follow_peers().
+    follow_peers(Supervisor).
 
-follow_peers() ->
+follow_peers(Supervisor) ->
     receive
         {nodeup, Node} when Node =/= node() -> identify(Node);
+        {'EXIT', Supervisor, Reason} -> lists:foreach(fun hand_over/1, relupd_cluster:other_life()), exit(Reason);
         _Other -> ok
     end,
-    follow_peers().
+    follow_peers(Supervisor).
+
+%% Without this, each overlap would leave a VM with a peer that is gone. What this VM has inherited is not passed on: a value that
+%% has come through one overlap would come through the next too, so a restart would not remove it.
+hand_over(Node) ->
+    Modules = lists:usort(erlang:loaded() ++ lists:append(ets:match(?MODULE, {{saved, '$1'}, '_'}))),
+    Rows = [{{inherited, Module}, Ran} || lists:member(Node, nodes()), Module <- Modules,
+                                          Ran <- run_here(Module, version(Module)), Ran =/= []],
+    erpc:multicall([Node || Rows =/= []], ?MODULE, inherit, [identity(), Rows], ?HAND_OVER_MS).
+
+%% Takes over the flags of the VM that this one replaces.
+-spec inherit(peer(), [{{inherited, module()}, [mfa()] | unknown}]) -> ok.
+inherit(Peer, Rows) ->
+    insert([Row || is_kept(), Row <- [{replaced, Peer} | Rows]]).
+
+identity() ->
+    {node(), erlang:system_info(creation)}.
 
 %% Until the peer has answered, it is a VM that no report comes from.
 identify(Node) ->
@@ -62,8 +86,8 @@ identify(Node) ->
     true = ets:insert(?MODULE, {peer, {Node, Creation}}),
     true = ets:delete_object(?MODULE, Pending).
 
-%% Those of these functions that have run on no VM of the Erlang cluster. There are none if a peer is silent or gone, because
-%% this VM may hold what that one has made.
+%% Those of these functions that have run on no VM of the Erlang cluster. There are none if a peer is silent, or gone
+%% without a hand-over, because this VM may hold what that one has made.
 -spec unrun([mfa()], Timeout :: pos_integer()) -> [mfa()].
 unrun([], _Timeout) ->
     [];
@@ -93,19 +117,25 @@ report(Functions, Versions) ->
             IsUnrun = fun({Module, _, _} = Function) ->
                 map_get(Module, Ran) =/= unknown andalso not is_map_key(Function, map_get(Module, Ran))
             end,
-            {{node(), erlang:system_info(creation)}, lookup(peer), lists:filter(IsUnrun, Functions)}
+            {identity(), lookup(peer) -- lookup(replaced), lists:filter(IsUnrun, Functions)}
     end.
 
 -spec ran(module(), AskersVersion :: binary() | none) -> #{mfa() => true} | unknown.
 ran(Module, AskersVersion) ->
-    Saved = lookup({saved, Module}),
-    IsAhead = version(Module) =/= AskersVersion andalso lists:keymember(AskersVersion, 1, Saved),
-    All = [current(Module) || not IsAhead] ++ [Functions || {_Version, Functions} <- Saved],
-    %% Old code without saved flags comes from a load that relupd did not make.
-    case lists:member(unknown, All) orelse (Saved =:= [] andalso erlang:check_old_code(Module)) of
+    All = run_here(Module, AskersVersion) ++ lookup({inherited, Module}),
+    case lists:member(unknown, All) of
         true -> unknown;
         false -> maps:from_keys(lists:append(All), true)
     end.
+
+%% What each version of a module has run in this VM.
+-spec run_here(module(), AskersVersion :: binary() | none) -> [[mfa()] | unknown].
+run_here(Module, AskersVersion) ->
+    Saved = lookup({saved, Module}),
+    IsAhead = version(Module) =/= AskersVersion andalso lists:keymember(AskersVersion, 1, Saved),
+    %% Old code without saved flags comes from a load that relupd did not make.
+    [unknown || Saved =:= [], erlang:check_old_code(Module)]
+        ++ [current(Module) || not IsAhead] ++ [Functions || {_Version, Functions} <- Saved].
 
 %% The functions that the loaded version has run. A fun counts as the function that it is in.
 -spec current(module()) -> [mfa()] | unknown.
