@@ -33,10 +33,14 @@ fn a_message_reaches_only_the_clauses_with_its_tag() {
         "handle_call({get, Key}, _, S) -> {reply, maps:get(Key, S), S};
          handle_call({note, Key}, _, S) -> ets:insert(notes, {Key}), {reply, ok, S};
          handle_call({put, Key}, _, S) -> {reply, ok, S#{Key => 1}};
+         handle_call({field, _}, _, S) -> case S of #{a := A} -> {reply, A, S}; _ -> error({badkey, S}) end;
+         handle_call({leave, Key}, _, _) -> throw({reply, ok, Key});
          handle_call(save, _, S) -> ets:insert(saved, {S}), {reply, ok, S}.",
     );
     for (message, expected) in [
         ("{get, Rate}", &[][..]),
+        ("{field, Rate}", &[]),
+        ("{leave, Rate}", &["cart", "notes", "saved"]),
         ("{note, Rate}", &["notes"]),
         ("{put, Rate}", &["cart", "notes", "saved"]),
         ("{X, Rate}", &["cart", "notes", "saved"]),
@@ -45,6 +49,26 @@ fn a_message_reaches_only_the_clauses_with_its_tag() {
         let page = format!("show(X) -> Rate = shop_tax:rate(), gen_server:call(cart, {message}).");
         assert_eq!(names(&[("cart", &cart), ("shop_page", &page)]), expected, "{message}");
     }
+}
+
+#[test]
+fn a_client_function_may_have_the_name_of_a_callback() {
+    let cart = server(
+        "handle_cast({put, N}, _) -> {noreply, N}. handle_event(Name, Event) -> ets:insert(events, {Name, Event}).",
+    );
+    let page = "show() -> gen_server:cast(cart, {put, shop_tax:rate()}).";
+    assert_eq!(names(&[("cart", &cart), ("shop_page", page)]), ["cart"]);
+}
+
+#[test]
+fn a_path_through_a_receive_names_the_sender() {
+    let worker = "start(Pid) -> tell(Pid, shop_tax:rate()). tell(Pid, Rate) -> Pid ! {rated, Rate}, ok.";
+    let page = "await() -> receive {rated, Rate} -> Rate end. show() -> ets:insert(rates, {await()}).";
+    let found = holders(&[("worker", worker), ("shop_page", page)]);
+    assert_eq!(
+        found[0].1.path.join(" -> "),
+        "shop_tax:rate/0 -> worker:start/1 -> worker:tell/2 -> (a message) -> shop_page:await/0 -> shop_page:show/0"
+    );
 }
 
 #[test]

@@ -352,6 +352,8 @@ fn a_server_that_takes_any_message_is_a_receiver_too() {
         ),
         ("handle_cast({_Kind, Data}, _) -> {noreply, Data}.", true),
         ("handle_cast(Any, State) -> logger:error(#{unexpected => Any}), {noreply, State}.", false),
+        ("handle_cast(Any, State) -> {stop, {bad_cast, Any}, State}.", false),
+        ("handle_cast(Any, State) -> {stop, bad_cast, [Any | State]}.", true),
     ] {
         let history = FOLLOWER.replace("handle_cast({follow, Order}, _) -> {noreply, Order}.", clause);
         let found = places(shop(&[("follower", FOLLOWER), ("history", &history), page]).changes());

@@ -3,7 +3,7 @@
 
 use super::code::Code;
 use crate::beam::{Interface, Site, Symbol, Target, Trace};
-use crate::graph::Ancestors;
+use crate::graph::{Ancestors, Step};
 use crate::libraries::Effect;
 use relupd_release::function::FunctionId;
 use rustc_hash::FxHashMap;
@@ -14,6 +14,9 @@ pub(super) struct Affected<'a> {
     pub(super) notes: Notes<'a>,
 }
 
+/// Functions in the order in which a value passes through them, each with the step that leads to it.
+pub(super) type Way = Vec<(Step, Symbol)>;
+
 /// What the walk finds out besides the affected functions.
 #[derive(Default)]
 pub(super) struct Notes<'a> {
@@ -23,6 +26,8 @@ pub(super) struct Notes<'a> {
     pub(super) unaffected_callers: FxHashMap<Symbol, Symbol>,
     /// The functions that may reach an affected one without calling it by name, each with the modules that they name for that.
     pub(super) indirect: FxHashMap<Symbol, BTreeSet<String>>,
+    /// The functions that are affected because they wait for a tainted message, each with the way to its sender.
+    pub(super) deliveries: FxHashMap<Symbol, Way>,
 }
 
 impl Affected<'_> {

@@ -1,6 +1,6 @@
 //! Finds the affected functions, by walking up to everything that may get the result of a changed one.
 
-use super::affected::{Affected, Notes, Sources};
+use super::affected::{Affected, Notes, Sources, Way};
 use super::clauses;
 use super::code::Code;
 use super::inert;
@@ -13,8 +13,8 @@ use relupd_release::function::{FunctionId, vm_name};
 use rustc_hash::FxHashMap;
 use std::mem;
 
-/// `receivers` are the functions that get a tainted value as a message, each with a function that leads to the sender.
-pub(super) fn find<'a>(code: &'a Code<'a>, receivers: &[(Symbol, Symbol)]) -> Affected<'a> {
+/// `receivers` are the functions that get a tainted value as a message, each with the way from an affected function to the sender.
+pub(super) fn find<'a>(code: &'a Code<'a>, receivers: &[(Symbol, Way)]) -> Affected<'a> {
     let starts = Vec::from_iter(code.changed.iter().copied().chain(code.file_readers));
     let followed = starts.iter().filter(|function| !is_skipped_start(code, function));
     let mut functions = Ancestors::starting_at(followed.map(|function| code.symbol(function)));
@@ -279,8 +279,9 @@ impl<'a> Walk<'a> {
                 .is_some_and(|tags| clauses::differ_only_in_replies(code, &handler, &tags, is_source))
     }
 
-    fn add_receivers(&mut self, functions: &mut Ancestors, receivers: &[(Symbol, Symbol)]) {
-        for &(receiver, sender) in receivers {
+    fn add_receivers(&mut self, functions: &mut Ancestors, receivers: &[(Symbol, Way)]) {
+        for (receiver, way) in receivers {
+            let (receiver, (_, sender)) = (*receiver, way[0]);
             // A function that only spawns the sender, or ignores its result, is not affected itself.
             let sender = self.notes.unaffected_callers.get(&sender).copied().unwrap_or(sender);
             if functions.contains(receiver) || !functions.contains(sender) {
@@ -290,6 +291,7 @@ impl<'a> Walk<'a> {
                 self.notes.by_module.entry(module.name).or_default().push(receiver);
             }
             self.notes.unaffected_callers.remove(&receiver);
+            self.notes.deliveries.insert(receiver, way.clone());
             functions.add(receiver, sender);
         }
     }

@@ -41,7 +41,7 @@ use crate::beam::Symbol;
 use crate::diff::modules::changed_functions;
 use crate::rules::Comparison;
 use crate::rules::startup::{FileReaders, Users};
-use affected::Affected;
+use affected::{Affected, Way};
 use code::Code;
 use relupd_release::function::FunctionId;
 use rustc_hash::FxHashSet;
@@ -121,7 +121,8 @@ fn search<'a>(code: &'a Code<'a>) -> Found {
         // The result of a function that receives a tainted message is tainted too, so both phases have to run again.
         let known = receivers.len();
         for receiver in mem::take(&mut search.new_receivers) {
-            if !receivers.contains(&receiver) {
+            let is_known = |(other, way): &(Symbol, Way)| *other == receiver.0 && way[0] == receiver.1[0];
+            if !receivers.iter().any(is_known) {
                 receivers.push(receiver);
             }
         }

@@ -48,7 +48,13 @@ fn is_handler(function: &FunctionId) -> bool {
 pub(super) fn keeps_state(module: &Interface, function: &FunctionId) -> bool {
     let name = function.name.as_str();
     let is_state_function = function.arity == 3 && name != "terminate" && module.mentions("state_functions");
-    is_handler(function)
+    // In a plain server, a function with the name of a hosted module's callback is meant for clients.
+    let is_for_clients = || {
+        LIBRARIES.callbacks.of_hosted_modules.contains(function)
+            && module.exports("init", 1)
+            && !module.is_hosted()
+    };
+    (is_handler(function) && !is_for_clients())
         || is_state_function
         || ["init", "system_continue"].contains(&name)
         || module.roles.opens_a_connection(function)

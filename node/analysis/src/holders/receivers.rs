@@ -132,6 +132,12 @@ fn takes_any_message(code: &Code<'_>, module: &Interface, callbacks: &FunctionSe
     })
 }
 
+/// Whether a callback's result stops the server with the state that it had.
+fn is_stop(result: &Value) -> bool {
+    let Known::Tuple(elements) = &result.known else { return false };
+    matches!(&elements[..], [tag, _, Known::Parameter(1..)] if tag.atom() == Some("stop"))
+}
+
 /// Whether a function returns this parameter as a whole, or hands it to other code.
 fn keeps_whole(
     code: &Code<'_>,
@@ -156,5 +162,7 @@ fn keeps_whole(
             .zip(&site.arguments)
             .any(|(position, argument)| is_whole(argument) && keeps(index, site, position))
     };
-    function.returns.iter().any(is_whole) || function.sites.iter().enumerate().any(is_kept_by_site)
+    // `use GenServer` adds callbacks that stop the server, with the unexpected message as the reason.
+    let mut kept = function.returns.iter().filter(|result| !is_stop(result));
+    kept.any(is_whole) || function.sites.iter().enumerate().any(is_kept_by_site)
 }

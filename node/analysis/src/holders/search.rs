@@ -1,6 +1,6 @@
 //! The state of the search: the functions that get a tainted value, the way to each, and the candidates found so far.
 
-use super::affected::Affected;
+use super::affected::{Affected, Way};
 use super::candidate::{Candidate, Place, merged};
 use super::clauses;
 use super::code::Code;
@@ -46,9 +46,9 @@ pub(super) struct Search<'a> {
     /// The tainted messages that some process leaves for itself, each with its first sender.
     own_messages: Vec<(Message, Symbol)>,
     subscribers: OnceCell<BTreeSet<Lasting>>,
-    /// The functions that receive a tainted message and are not known to be affected yet, each with an affected function that
-    /// leads to the sender.
-    pub(super) new_receivers: BTreeMap<Symbol, Symbol>,
+    /// The functions that receive a tainted message and are not known to be affected yet, each with the way from an affected
+    /// function to the sender.
+    pub(super) new_receivers: BTreeMap<Symbol, Way>,
 }
 
 impl<'a> Search<'a> {
@@ -133,20 +133,34 @@ impl<'a> Search<'a> {
     /// The names of the functions from a changed one up to an affected one, and from there down to `end`.
     fn describe_path(&self, end: Symbol) -> Vec<String> {
         let code = self.code;
-        let mut below = Vec::from_iter(successors(Some(end), |function| self.visits.get(function)?.from));
-        let above = self.affected.path(below.pop().unwrap_or(end));
+        let below = self.way_down_to(end);
+        let above = self.affected.path(below[0].1);
         let mut functions = Vec::new();
         let mut step = Step::Indirect;
         for function in above.into_iter().rev() {
+            if let Some(way) = self.affected.notes.deliveries.get(&function) {
+                functions.extend(way);
+                step = Step::Message;
+            }
             functions.push((step, function));
             let is_reply = code.function(function).is("handle_call", 3);
             step = if is_reply { Step::Message } else { Step::Indirect };
         }
-        functions.extend(below.into_iter().rev().map(|function| (self.visits[&function].step, function)));
+        functions.extend(&below[1..]);
         for (_, function) in &mut functions {
             *function = code.symbol(&code.enclosing(&code.function(*function)));
         }
         describe_path(code.program, &functions)
+    }
+
+    /// The way from an affected function to this one.
+    fn way_down_to(&self, end: Symbol) -> Way {
+        let upward = successors(Some(end), |function| self.visits.get(function)?.from);
+        let with_step =
+            |function| (self.visits.get(&function).map_or(Step::Indirect, |visit| visit.step), function);
+        let mut way = Way::from_iter(upward.map(with_step));
+        way.reverse();
+        way
     }
 
     /// Visits a function that is affected itself.
@@ -188,9 +202,8 @@ impl<'a> Search<'a> {
         let receiver = self.code.symbol(function);
         self.receivers.insert(receiver);
         if !self.affected.functions.contains(receiver) {
-            let top =
-                successors(Some(sender), |function| self.visits.get(function)?.from).last().unwrap_or(sender);
-            self.new_receivers.entry(receiver).or_insert(top);
+            let way = self.way_down_to(sender);
+            self.new_receivers.entry(receiver).or_insert(way);
         }
     }
 
@@ -247,9 +260,12 @@ impl<'a> Search<'a> {
         let replies = module.exports_one_of(&LIBRARIES.callbacks.for_calls);
         let message =
             if clauses::has_clauses(module, callback) && !replies { Taint::argument(0) } else { Taint::NONE };
-        self.enter_by(Step::State, callback, Taint::ARGUMENTS.without(message), from);
+        let is_sent =
+            role(module) == Some(Role::Server) && self.code.program.module_of(from) != Some(&module.module);
+        let step = if is_sent { Step::Message } else { Step::State };
+        self.enter_by(step, callback, Taint::ARGUMENTS.without(message), from);
         if message != Taint::NONE && LIBRARIES.callbacks.for_messages.contains(callback) {
-            self.enter_with_tags(Step::State, callback, clauses::foreign_tags(self.code, callback), from);
+            self.enter_with_tags(step, callback, clauses::foreign_tags(self.code, callback), from);
         }
     }
 
