@@ -224,10 +224,27 @@ renew_connections(Outcome, _Job) ->
 is_endpoint(Name) ->
     erlang:function_exported(Name, config_change, 2) andalso erlang:function_exported(Name, '__sockets__', 0).
 
+%% Phoenix only logs it if it cannot read the manifest, so the result is checked.
+-spec reload_assets(module()) -> Errors :: [unicode:chardata()].
 reload_assets(Endpoint) ->
-    try Endpoint:config_change([], []) of _ -> []
-    catch _:Reason -> [[name(Endpoint), " cannot reload its asset manifest: ", io_lib:format("~0tP", [Reason, 8])]]
+    Failed = fun(Reason) -> [[name(Endpoint), " cannot reload its asset manifest: ", Reason]] end,
+    try
+        HadManifest = forget_assets(Endpoint),
+        _ = Endpoint:config_change([], []),
+        HadManifest andalso not ets:member(Endpoint, cache_static_manifest_latest)
+    of
+        true -> Failed("it is missing or invalid");
+        false -> []
+    catch
+        _:Reason -> Failed(io_lib:format("~0tP", [Reason, 8]))
     end.
+
+%% Before 1.7.13, Phoenix keeps the entries that it has. Until it has read the new ones, pages link assets without a digest.
+-spec forget_assets(module()) -> HadManifest :: boolean().
+forget_assets(Endpoint) ->
+    ets:whereis(Endpoint) =/= undefined
+        andalso ets:match_delete(Endpoint, {{'__phoenix_static__', '_'}, cache, '_'})
+        andalso ets:take(Endpoint, cache_static_manifest_latest) =/= [].
 
 %% Deletes the removed modules, once no process runs old code that could still call them.
 -spec remove(job()) -> ok.
