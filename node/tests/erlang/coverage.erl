@@ -91,7 +91,19 @@ check(overlap, [Port]) ->
     %% A VM that is killed hands nothing over.
     overlap(Next, Last, ?BOTH),
     stop(Next, Last, erlang, halt),
-    [] = call(Last, relupd_coverage, unrun, [?BOTH, 5000]).
+    [] = call(Last, relupd_coverage, unrun, [?BOTH, 5000]);
+check(uncertain_overlap, [Port]) ->
+    [Lost, AfterLost, Other, AfterOther] = [peer(Number, Port) || Number <- [1, 2, 3, 4]],
+    overlap(Lost, AfterLost, ?BOTH),
+    ok = call(Lost, relupd_coverage, lose, []),
+    stop(Lost, AfterLost, init, stop),
+    [] = call(AfterLost, relupd_coverage, unrun, [?BOTH, 5000]),
+    %% The old VM has run another version of the module.
+    {ok, _} = call(Other, ?MODULE, load, [#{version => 2}]),
+    2 = call(Other, shop, first, []),
+    overlap(Other, AfterOther, ?BOTH),
+    stop(Other, AfterOther, init, stop),
+    [] = call(AfterOther, relupd_coverage, unrun, [?BOTH, 5000]).
 
 overlap({_, OldNode} = Old, {_, NewNode} = New, Unrun) ->
     Roster = #{peers => maps:from_keys([OldNode, NewNode], #{seat => 1, is_expected => true})},

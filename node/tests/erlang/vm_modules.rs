@@ -67,8 +67,15 @@ mod needs_newest_otp {
     #[test]
     fn a_vm_inherits_the_flags_of_the_one_that_it_replaces_by_overlap() {
         let addresses = [1, 2, 3, 4].map(|last| Ipv4Addr::new(127, 0, 0, last));
-        check(&["overlap", &relupd_sys::test_ports::free_port(&addresses).unwrap().to_string()]);
+        for name in ["overlap", "uncertain_overlap"] {
+            check(&[name, &relupd_sys::test_ports::free_port(&addresses).unwrap().to_string()]);
+        }
     }
+}
+
+#[test]
+fn an_endpoint_that_keeps_its_old_assets_is_made_to_read_the_new_ones() {
+    run_with_modules("assets", "all", "the manifest is renewed");
 }
 
 #[test]

@@ -32,7 +32,8 @@ start() ->
     case whereis(?MODULE) =:= undefined andalso os:getenv("RELUPD_COVERAGE") =/= "off" andalso flags(?MODULE) =/= unsupported of
         true ->
             %% This supervisor stops after all applications, and before the distribution.
-            Keeper = #{id => ?MODULE, start => {?MODULE, start_link, []}, restart => temporary, shutdown => ?HAND_OVER_MS},
+            Keeper = #{id => ?MODULE, start => {?MODULE, start_link, []}, restart => temporary,
+                       shutdown => 2 * ?IDENTIFY_MS + ?HAND_OVER_MS},
             _ = supervisor:start_child(kernel_safe_sup, Keeper),
             ok;
         false ->
@@ -57,22 +58,30 @@ init(Supervisor) ->
 follow_peers(Supervisor) ->
     receive
         {nodeup, Node} when Node =/= node() -> identify(Node);
-        {'EXIT', Supervisor, Reason} -> lists:foreach(fun hand_over/1, relupd_cluster:other_life()), exit(Reason);
+        {'EXIT', Supervisor, Reason} -> hand_over(), exit(Reason);
         _Other -> ok
     end,
     follow_peers(Supervisor).
 
-%% Without this, each overlap would leave a VM with a peer that is gone. What this VM has inherited is not passed on: a value that
-%% has come through one overlap would come through the next too, so a restart would not remove it.
-hand_over(Node) ->
-    Modules = lists:usort(erlang:loaded() ++ lists:append(ets:match(?MODULE, {{saved, '$1'}, '_'}))),
-    Rows = [{{inherited, Module}, Ran} || lists:member(Node, nodes()), Module <- Modules,
-                                          Ran <- run_here(Module, version(Module)), Ran =/= []],
-    erpc:multicall([Node || Rows =/= []], ?MODULE, inherit, [identity(), Rows], ?HAND_OVER_MS).
+%% Gives the flags to the VM that replaces this one in an overlap, which would otherwise have a peer that is gone. The VMs of
+%% other hosts get nothing. What this VM has inherited is not passed on: a value that comes through every overlap is not one
+%% that a restart would remove.
+hand_over() ->
+    Successors = [Node || Node <- relupd_cluster:other_life(), lists:member(Node, nodes())],
+    case Successors =/= [] andalso lookup(lost) =:= [] of
+        true ->
+            Modules = lists:usort(erlang:loaded() ++ lists:append(ets:match(?MODULE, {{saved, '$1'}, '_'}))),
+            Flags = [{Module, version(Module), Ran} || Module <- Modules, Ran <- run_here(Module, version(Module)), Ran =/= []],
+            _ = erpc:multicall(Successors, ?MODULE, inherit, [identity(), Flags], ?HAND_OVER_MS),
+            ok;
+        false ->
+            ok
+    end.
 
-%% Takes over the flags of the VM that this one replaces.
--spec inherit(peer(), [{{inherited, module()}, [mfa()] | unknown}]) -> ok.
-inherit(Peer, Rows) ->
+%% In a module that differs between the two VMs, a function may have taken the place of one that has run.
+-spec inherit(peer(), [{module(), Version :: binary() | none, [mfa()] | unknown}]) -> ok.
+inherit(Peer, Flags) ->
+    Rows = [{{inherited, Module}, case version(Module) of Version -> Ran; _Other -> unknown end} || {Module, Version, Ran} <- Flags],
     insert([Row || is_kept(), Row <- [{replaced, Peer} | Rows]]).
 
 identity() ->
