@@ -5,9 +5,9 @@ use super::safe_point::{SafePoint, with_holds};
 use crate::error::{Result, from_link};
 use crate::link::{FailureKind, LinkError};
 use crate::root::layout::Layout;
-use crate::vm::inspection::jobs_in_the_way;
 use crate::vm::inspection::{
-    binaries, boolean, connections, functions, map, names, replaced_at_boot, shapes, system_loops,
+    binaries, boolean, connections, functions, jobs_in_the_way, map, names, replaced_at_boot, shapes,
+    system_loops,
 };
 use crate::vm::jobs::JobWait;
 use crate::vm::{Installed, after_load, install_options, millis, path};

@@ -2,6 +2,7 @@
 //! once, no matter how often it is requested.
 
 pub(crate) mod answers;
+mod findings;
 pub(crate) mod inspection;
 pub(crate) mod jobs;
 pub(crate) mod old_code;
@@ -217,7 +218,7 @@ impl VmClient {
     pub(super) async fn inspect(&self, changes: &Changes, hot: &HotPolicy) -> Result<Inspection, LinkError> {
         let request = Term::Tuple(vec![Term::atom("observe"), inspection::request(changes, hot)]);
         let answer = self.link.request(request, INSPECT_TIMEOUT).await?;
-        inspection::parse(&answer).ok_or_else(|| malformed("observe", &answer))
+        findings::parse(&answer).ok_or_else(|| malformed("observe", &answer))
     }
 
     /// Runs a job of `relupd_upgrade`.
