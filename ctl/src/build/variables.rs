@@ -14,7 +14,9 @@ use std::path::Path;
 const OF_THE_MACHINE: [&str; 7] = ["HOME", "LANG", "LC_ALL", "MIX_ENV", "PATH", "TMPDIR", "USER"];
 
 /// The files that Mix evaluates while it builds a release for production.
-const BUILD_TIME: [&str; 3] = ["config/config.exs", "config/prod.exs", "config/prod.secret.exs"];
+const BUILD_TIME: [&str; 2] = ["config/config.exs", "config/prod.exs"];
+/// Older projects have this file too. It only counts if one of the others imports it.
+const SECRETS: &str = "config/prod.secret.exs";
 
 const START_SCRIPT: &str = "rel/env.sh.eex";
 
@@ -35,7 +37,9 @@ pub(crate) fn at_run_time(spec: &AppSpec, build: &Build, secrets: &[v1::Secret])
 }
 
 pub(crate) fn risk(project: &Path, names: &BTreeSet<String>) -> Option<Risk> {
-    let files = BUILD_TIME.into_iter().chain([START_SCRIPT]).map(|file| (file, code_of(&project.join(file))));
+    let imports_secrets = BUILD_TIME.iter().any(|file| code_of(&project.join(file)).contains(".secret.exs"));
+    let files = BUILD_TIME.into_iter().chain(imports_secrets.then_some(SECRETS)).chain([START_SCRIPT]);
+    let files = files.map(|file| (file, code_of(&project.join(file))));
     let found = Vec::from_iter(files.flat_map(|(file, code)| shadowed_in(file, &code, names)));
     (!found.is_empty()).then(|| {
         let what = message!(
@@ -91,5 +95,16 @@ mod tests {
             "{found}"
         );
         assert_eq!(risk(project.path(), &names(&["POOL"])), None);
+    }
+
+    #[test]
+    fn a_file_of_secrets_counts_only_if_it_is_imported() {
+        for (configuration, counts) in
+            [("import_config \"prod.secret.exs\"", true), ("# import_config \"prod.secret.exs\"", false)]
+        {
+            let project =
+                project(&[("config/prod.exs", configuration), (SECRETS, "System.get_env(\"KEY\")")]);
+            assert_eq!(risk(project.path(), &["KEY".to_owned()].into()).is_some(), counts, "{configuration}");
+        }
     }
 }
