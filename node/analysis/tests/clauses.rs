@@ -34,12 +34,14 @@ fn a_message_reaches_only_the_clauses_with_its_tag() {
          handle_call({note, Key}, _, S) -> ets:insert(notes, {Key}), {reply, ok, S};
          handle_call({put, Key}, _, S) -> {reply, ok, S#{Key => 1}};
          handle_call({field, _}, _, S) -> case S of #{a := A} -> {reply, A, S}; _ -> error({badkey, S}) end;
+         handle_call({finish, Key}, _, _) -> exit({shutdown, Key});
          handle_call({leave, Key}, _, _) -> throw({reply, ok, Key});
          handle_call(save, _, S) -> ets:insert(saved, {S}), {reply, ok, S}.",
     );
     for (message, expected) in [
         ("{get, Rate}", &[][..]),
         ("{field, Rate}", &[]),
+        ("{finish, Rate}", &["cart", "notes", "saved"]),
         ("{leave, Rate}", &["cart", "notes", "saved"]),
         ("{note, Rate}", &["notes"]),
         ("{put, Rate}", &["cart", "notes", "saved"]),

@@ -128,6 +128,7 @@ fn a_function_that_keeps_to_one_directory_reads_no_file_in_another() {
         (join("\"seeds/../reports/index.json\""), true),
         (join("\"*/index.json\""), true),
         (join("Name"), true),
+        (format!("filename:join(filename:dirname({}), Name)", join("\"seeds/users.json\"")), true),
         (format!("[{}, code:priv_dir(shop)]", join("\"seeds/users.json\"")), true),
         (
             "(fun(Priv) -> {filename:join(Priv, \"seeds/users.json\"), [Priv]} end)(code:priv_dir(shop))"

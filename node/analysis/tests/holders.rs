@@ -133,57 +133,6 @@ fn a_library_calls_only_the_functions_that_something_names() {
 }
 
 #[test]
-fn a_library_does_not_call_a_function_because_its_name_is_a_common_result() {
-    let hooks = "done() -> {?MODULE, stop}. stop(Value) -> ets:insert(stopped, {Value}).";
-    let page = ("shop_page", "show(Hook) -> hooks:run(Hook, shop_tax:rate()).");
-    let mut shop = shop(&[("shop_hooks", hooks), page]);
-    shop.add_library("hooks", "1", &[("hooks", "run({Module, Name}, Value) -> Module:Name(Value).")]);
-    assert_eq!(places(shop.changes()), []);
-}
-
-#[test]
-fn a_call_through_a_variable_reaches_another_library_only_if_its_module_can_get_there() {
-    let store = "put(Key, Value) -> ets:insert(tokens, {Key, Value}). module() -> ?MODULE.";
-    for (of_app, of_engine, of_store, configuration, is_reached) in [
-        ("ok", "ok", "ok", "[].", false),
-        ("tokens", "ok", "ok", "[].", true),
-        ("tokens:module()", "ok", "ok", "[].", true),
-        ("ok", "tokens:module()", "ok", "[].", true),
-        ("ok", "ok", "engine:render(?MODULE, 1)", "[].", true),
-        ("ok", "ok", "ok", "[{engine, [{cache, tokens}]}].", true),
-    ] {
-        let page = format!("show(Cache) -> engine:render(Cache, shop_tax:rate()). other() -> {of_app}.");
-        let engine = format!("render(Cache, Value) -> Cache:put(page, Value). other() -> {of_engine}.");
-        let mut shop = shop(&[("shop_page", &page)]);
-        shop.add_library("engine", "1", &[("engine", &engine)]);
-        shop.add_library("tokens", "1", &[("tokens", &format!("{store} other() -> {of_store}."))]);
-        shop.set_configuration(configuration);
-        let expected = Vec::from_iter(is_reached.then(|| table("tokens")));
-        assert_eq!(places(shop.changes()), expected, "{of_app}, {of_engine}, {of_store}, {configuration}");
-    }
-}
-
-#[test]
-fn the_app_sends_only_to_the_servers_of_libraries_that_it_uses() {
-    for (other, expected) in
-        [("ok", vec![server("follower")]), ("pool:start_link()", vec![server("follower"), server("pool")])]
-    {
-        let page =
-            format!("show(Pid) -> gen_server:cast(Pid, {{follow, shop_tax:rate()}}). other() -> {other}.");
-        let mut shop = shop(&[("follower", FOLLOWER), ("shop_page", &page)]);
-        shop.add_library("pool", "1", &[("pool", FOLLOWER)]);
-        assert_eq!(places(shop.changes()), expected);
-    }
-}
-
-#[test]
-fn starting_an_application_counts_only_if_its_name_may_differ() {
-    assert_eq!(places_of_request("X > shop_tax:rate() andalso application:ensure_all_started(ssl)"), []);
-    let named = places_of_request("application:ensure_all_started(element(shop_tax:rate(), X))");
-    assert!(matches!(named[..], [Place::Other(_)]));
-}
-
-#[test]
 fn a_router_gets_nothing_from_the_layout_that_it_names() {
     let layout = ("shop_layout", "'__resource__'() -> layout. render(_, _) -> shop_tax:rate().");
     let router = "'__routes__'() -> [].
@@ -353,7 +302,7 @@ fn a_server_that_takes_any_message_is_a_receiver_too() {
         ("handle_cast({_Kind, Data}, _) -> {noreply, Data}.", true),
         ("handle_cast(Any, State) -> logger:error(#{unexpected => Any}), {noreply, State}.", false),
         ("handle_cast(Any, State) -> {stop, {bad_cast, Any}, State}.", false),
-        ("handle_cast(Any, State) -> {stop, bad_cast, [Any | State]}.", true),
+        ("handle_cast(Any, State) -> {stop, {shutdown, Any}, State}.", true),
     ] {
         let history = FOLLOWER.replace("handle_cast({follow, Order}, _) -> {noreply, Order}.", clause);
         let found = places(shop(&[("follower", FOLLOWER), ("history", &history), page]).changes());

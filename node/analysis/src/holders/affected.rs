@@ -98,8 +98,7 @@ impl Sources<'_> {
             if !fits {
                 return None;
             }
-            Some(code.symbol(function))
-                .filter(|symbol| self.functions.contains(*symbol) && code.may_know(caller, &function.module))
+            Some(code.symbol(function)).filter(|symbol| self.functions.contains(*symbol))
         };
         match (module, name) {
             (_, Some(name)) => code.exports_named(name).iter().find_map(if_affected),

@@ -134,10 +134,9 @@ impl<'a> Walk<'a> {
         let caller_roles = code.program.interface_of(edge.caller).roles;
         let roles = module.interface.roles;
         // What Phoenix gets from a controller, a template or a connection goes to the client.
-        let is_phoenix = !code.is_analyzed(&caller.module)
-            || caller_roles.is_router
-            || LIBRARIES.phoenix.names_views.contains(&caller);
-        if (is_phoenix && roles.responds())
+        let only_selects_it = caller_roles.is_router || LIBRARIES.phoenix.names_views.contains(&caller);
+        if (only_selects_it && roles.responds())
+            || (!code.is_analyzed(&caller.module) && roles.is_called_by_phoenix())
             || (module.role == Some(Role::Connection) && edge.via == Via::Callback)
         {
             return false;

@@ -46,17 +46,16 @@ fn is_stateless<'a>(code: &Code<'a>, programs: Programs<'a>, callback: &Trace, t
         (Known::Tuple(elements), Some("noreply")) => matches!(&elements[..], [_, last] if is_the_state(last)),
         _ => false,
     };
-    // Elixir compiles each `state.key` to a branch that raises. What a callback throws is its result.
-    let raises = |result: &Value| {
+    // Elixir compiles each `state.key` to a branch that fails. An `exit` or a `throw` is different, because it hands a value on.
+    let fails = |result: &Value| {
         let mut calls = callback.sites.iter().filter(|site| site.fingerprint == result.fingerprint);
-        let callee = calls.find_map(Site::remote);
-        callee.is_some_and(|callee| LIBRARIES.functions.raising.contains(callee) && callee.name != "throw")
+        calls.find_map(Site::remote).is_some_and(|callee| callee.module == "erlang" && callee.name == "error")
     };
     let symbol = code.symbol(&callback.id);
     let mut returns = callback.returns.iter().zip(&callback.tags_of_returns);
     !programs.from.calls_of(symbol).waits(symbol)
         && callback.sites.iter().filter(|site| site.tags.allow(tag)).all(leaves_the_process_alone)
-        && returns.all(|(result, tags)| !tags.allow(tag) || keeps_the_state(result) || raises(result))
+        && returns.all(|(result, tags)| !tags.allow(tag) || keeps_the_state(result) || fails(result))
 }
 
 /// Whether the two releases differ only in those clauses of a callback that change nothing in the process, and that match

@@ -1,8 +1,7 @@
 //! The code of the running release, divided into the modules that the search *analyzes* and the libraries that it looks up
 //! in `libraries.toml`.
 
-use super::strangers::Mentions;
-use crate::beam::{Interface, Site, Symbol, Target, Trace};
+use crate::beam::{Interface, Name, Site, Symbol, Target, Trace};
 use crate::diff::modules::changed_functions;
 use crate::graph::CallGraph;
 use crate::libraries::{Effect, LIBRARIES};
@@ -12,10 +11,13 @@ use crate::rules::Comparison;
 use relupd_release::ApplicationName;
 use relupd_release::function::FunctionId;
 use rustc_hash::{FxHashMap, FxHashSet};
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 static NO_FUNCTIONS: BTreeSet<FunctionId> = BTreeSet::new();
+
+/// The name of a library, or `None` for all of the app's own code.
+pub(super) type Party = Option<Name>;
 
 pub(super) struct Code<'a> {
     pub(super) program: &'a Program<'a>,
@@ -29,7 +31,10 @@ pub(super) struct Code<'a> {
     pub(super) follows_starts: bool,
     /// The modules that `libraries.toml` does not list.
     pub(super) analyzed: BTreeMap<&'a str, &'a Interface>,
-    pub(super) mentions: Mentions,
+    /// The parties whose modules each party refers to, as far as the search has asked.
+    pub(super) references_of_parties: RefCell<FxHashMap<Party, FxHashSet<Party>>>,
+    /// Whether each party may know each module, as far as the search has asked.
+    pub(super) known_modules: RefCell<FxHashMap<(Party, Name), bool>>,
     changed_applications: BTreeSet<&'a ApplicationName>,
     exports_by_name: OnceCell<FxHashMap<String, Vec<FunctionId>>>,
     configured_functions: OnceCell<Vec<FunctionId>>,
@@ -66,7 +71,8 @@ impl<'a> Code<'a> {
             file_readers,
             follows_starts,
             analyzed: program.interfaces().filter(|(module, _)| !program.is_listed(module)).collect(),
-            mentions: Mentions::default(),
+            references_of_parties: RefCell::default(),
+            known_modules: RefCell::default(),
             exports_by_name: OnceCell::new(),
             configured_functions: OnceCell::new(),
             attaches_hooks: OnceCell::new(),
@@ -212,50 +218,6 @@ impl<'a> Code<'a> {
             }
             functions
         })
-    }
-
-    /// The analyzed functions that a call through a variable in the module `caller` may reach. `None` if the call may also
-    /// reach something unknown.
-    pub(super) fn dynamic_callees(
-        &self,
-        caller: &str,
-        module: Option<&str>,
-        name: Option<&str>,
-        arity: Option<u64>,
-    ) -> Option<Vec<FunctionId>> {
-        let fits = |function: &FunctionId| {
-            name.is_none_or(|name| name == function.name) && arity.is_none_or(|arity| arity == function.arity)
-        };
-        if let Some(module) = module {
-            if let Some(interface) = self.analyzed_module(module) {
-                return Some(interface.exported().filter(fits).collect());
-            }
-            let is_harmless = self.effect(module, name.unwrap_or_default()) == Some(Effect::None);
-            return if is_harmless { Some(Vec::new()) } else { None };
-        }
-        let name = name?;
-        let may_be_meant = |export: &&FunctionId| fits(export) && self.may_know(caller, &export.module);
-        let mut callees = Vec::from_iter(self.exports_named(name).iter().filter(may_be_meant).cloned());
-        // A parser's handler has a `handle_event/3` too, but only Phoenix calls that of a view.
-        if self.is_library(caller) {
-            callees.retain(|function| !self.analyzed[function.module.as_str()].roles.has_connections());
-        }
-        if self.analyzed_module(caller).is_some_and(|interface| interface.roles.is_protocol) {
-            callees.retain(|function| function.module.starts_with(caller));
-            return Some(callees);
-        }
-        // Elixir compiles `map.key` to such a call too, in case the map turns out to be a module.
-        let is_explained = self.exports_named(name).iter().any(fits)
-            || arity == Some(0)
-            || self.is_harmless_in_libraries(name);
-        if is_explained { Some(callees) } else { None }
-    }
-
-    /// Whether listed libraries have functions of this name, and all of them are harmless.
-    fn is_harmless_in_libraries(&self, name: &str) -> bool {
-        let exporters = self.program.interfaces().filter(|(_, interface)| interface.exports_name(name));
-        let effects = Vec::from_iter(exporters.filter_map(|(module, _)| self.effect(module, name)));
-        !effects.is_empty() && effects.iter().all(|effect| *effect == Effect::None)
     }
 
     /// Of these modules and those that they name, the ones that can reach an effect. The others only compute, so their

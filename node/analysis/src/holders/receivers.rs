@@ -6,6 +6,7 @@
 use super::code::Code;
 use super::messages::Kind;
 use super::processes::{Lasting, lasting_callers, role};
+use super::strangers;
 use crate::beam::{Interface, Known, Origin, Site, Target, Trace, Value};
 use crate::libraries::{Effect, FunctionSet, LIBRARIES};
 use relupd_release::function::FunctionId;
@@ -68,7 +69,7 @@ fn of_tag(code: &Code<'_>, sender: &str, sent_with: &FunctionId, tag: &str) -> O
         if code.is_library(sender) && code.is_library(module) {
             code.program.application(module) == code.program.application(sender)
         } else {
-            code.may_know_processes(sender, module)
+            strangers::may_know_processes(code, sender, module)
         }
     };
     let mut receivers = Vec::new();
@@ -126,16 +127,21 @@ fn takes_any_message(code: &Code<'_>, module: &Interface, callbacks: &FunctionSe
         let body = code.program.bodies(&module.module).functions.get(&handler.id);
         body.is_some_and(|body| body.atoms.is_subset(&LIBRARIES.values.common_atoms))
     };
-    traces.iter().filter(|function| callbacks.contains(&function.id)).any(|handler| {
-        let uses_the_message = handler.result.origins.contains(&Origin::Parameter(0));
-        keeps_whole(code, traces, handler, 0, MAX_HELPERS) || (uses_the_message && matches_no_tag(handler))
-    })
-}
-
-/// Whether a callback's result stops the server with the state that it had.
-fn is_stop(result: &Value) -> bool {
-    let Known::Tuple(elements) = &result.known else { return false };
-    matches!(&elements[..], [tag, _, Known::Parameter(1..)] if tag.atom() == Some("stop"))
+    // `use GenServer` adds callbacks that only stop the server, with the unexpected message as the reason.
+    let only_refuses = |handler: &Trace| {
+        let body = code.program.bodies(&module.module).functions.get(&handler.id);
+        let goes_on = |result: &Value| matches!(result.known.tag(), Some("reply" | "noreply"));
+        body.is_some_and(|body| !body.atoms.is_disjoint(&LIBRARIES.processes.refusals))
+            && !handler.returns.iter().any(goes_on)
+            && handler.sites.iter().all(|site| code.analyzed_callee(traces, site).is_none())
+    };
+    traces.iter().filter(|function| callbacks.contains(&function.id) && !only_refuses(function)).any(
+        |handler| {
+            let uses_the_message = handler.result.origins.contains(&Origin::Parameter(0));
+            keeps_whole(code, traces, handler, 0, MAX_HELPERS)
+                || (uses_the_message && matches_no_tag(handler))
+        },
+    )
 }
 
 /// Whether a function returns this parameter as a whole, or hands it to other code.
@@ -162,7 +168,5 @@ fn keeps_whole(
             .zip(&site.arguments)
             .any(|(position, argument)| is_whole(argument) && keeps(index, site, position))
     };
-    // `use GenServer` adds callbacks that stop the server, with the unexpected message as the reason.
-    let mut kept = function.returns.iter().filter(|result| !is_stop(result));
-    kept.any(is_whole) || function.sites.iter().enumerate().any(is_kept_by_site)
+    function.returns.iter().any(is_whole) || function.sites.iter().enumerate().any(is_kept_by_site)
 }

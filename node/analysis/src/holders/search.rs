@@ -260,12 +260,9 @@ impl<'a> Search<'a> {
         let replies = module.exports_one_of(&LIBRARIES.callbacks.for_calls);
         let message =
             if clauses::has_clauses(module, callback) && !replies { Taint::argument(0) } else { Taint::NONE };
-        let is_sent =
-            role(module) == Some(Role::Server) && self.code.program.module_of(from) != Some(&module.module);
-        let step = if is_sent { Step::Message } else { Step::State };
-        self.enter_by(step, callback, Taint::ARGUMENTS.without(message), from);
+        self.enter_by(Step::State, callback, Taint::ARGUMENTS.without(message), from);
         if message != Taint::NONE && LIBRARIES.callbacks.for_messages.contains(callback) {
-            self.enter_with_tags(step, callback, clauses::foreign_tags(self.code, callback), from);
+            self.enter_with_tags(Step::State, callback, clauses::foreign_tags(self.code, callback), from);
         }
     }
 

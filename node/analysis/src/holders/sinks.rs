@@ -71,6 +71,7 @@ impl LibraryCall<'_> {
             | Effect::File => Vec::new(),
             Effect::Cache if !taint.has_arguments() => Vec::new(),
             Effect::Unknown if LIBRARIES.functions.reading_settings.contains(self.callee) => Vec::new(),
+            Effect::Unknown if self.starts_a_dependency() && !taint.has_arguments() => Vec::new(),
             Effect::Cache | Effect::Unknown => unknown(),
             Effect::View => self.other_views(),
             Effect::Broadcast => vec![self.subscribers()],
@@ -91,6 +92,11 @@ impl LibraryCall<'_> {
             Effect::Timer => self.receivers(self.argument(1), self.argument(2)),
             Effect::Start => self.started_server().map_or_else(unknown, |server| self.start_of(server)),
         }
+    }
+
+    /// A library makes sure that what it needs is running, whoever has asked it.
+    fn starts_a_dependency(&self) -> bool {
+        LIBRARIES.applications.starting.contains(self.callee) && self.code.is_library(&self.caller.id.module)
     }
 
     fn argument(&self, index: usize) -> &Known {

@@ -217,7 +217,8 @@ impl<'a> Visitor<'a> {
                 }
             }
             Target::Dynamic { module, name, arity } => {
-                match code.dynamic_callees(&caller.id.module, module.as_deref(), name.as_deref(), *arity) {
+                match callbacks::callees(code, &caller.id.module, module.as_deref(), name.as_deref(), *arity)
+                {
                     Some(callees) => {
                         for callee in callees {
                             self.search.enter(&callee, taint_of_dynamic_call(taint, *arity), symbol);

@@ -290,6 +290,7 @@ pub(crate) struct Processes {
     pub(crate) registries: Vec<Registry>,
     pub(crate) messages: Vec<Sending>,
     pub(crate) tags_of_otp: BTreeSet<String>,
+    pub(crate) refusals: BTreeSet<String>,
     pub(crate) plain_sends: CallSet,
     pub(crate) setting_timers: CallSet,
     pub(crate) scheduling_calls: CallSet,
@@ -333,6 +334,7 @@ pub(crate) struct Files {
     pub(crate) returning_priv: CallSet,
     pub(crate) finding_a_path: CallSet,
     pub(crate) joining_paths: CallSet,
+    pub(crate) reading_one_file: CallSet,
     pub(crate) finding_the_root: CallSet,
     pub(crate) not_read_at_start: Vec<String>,
 }

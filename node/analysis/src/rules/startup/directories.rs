@@ -1,7 +1,7 @@
 //! Finds the directories of `priv` that a function keeps to, so that it is no suspect for the files in the others.
 
-use crate::beam::{Site, Target, Trace, Value};
-use crate::libraries::LIBRARIES;
+use crate::beam::{Site, Target, Trace};
+use crate::libraries::{CallSet, LIBRARIES};
 use crate::releases::Programs;
 use relupd_release::function::FunctionId;
 use std::collections::BTreeSet;
@@ -33,24 +33,31 @@ fn finds_priv(module: &[Trace], site: &Site) -> bool {
     }
 }
 
-/// The paths below `priv` that a function builds from the site at this index, if it does nothing else with that.
+/// The paths below `priv` that a function builds from the site at this index, if it only reads those files.
 fn paths_from(function: &Trace, index: usize) -> Option<Vec<String>> {
     let files = &LIBRARIES.files;
-    let text = |value: &Value| {
-        let term = value.known.term()?;
-        Some(term.as_bytes().map(String::from_utf8_lossy).or_else(|| term.as_text())?.into_owned())
-    };
     let site = &function.sites[index];
     let callee = site.remote().filter(|_| site.is_call)?;
     if files.finding_a_path.contains(callee) {
-        return Some(vec![text(site.arguments.get(1)?)?.strip_prefix("priv/")?.to_owned()]);
+        return Some(vec![read_path(function, index)?.strip_prefix("priv/")?.to_owned()]);
     }
-    if !files.returning_priv.contains(callee) || function.result.comes_from(index) {
-        return None;
-    }
-    let joined = |user: &Site| {
-        user.remote().filter(|callee| files.joining_paths.contains(callee))?;
-        text(user.arguments.get(1)?)
-    };
-    function.sites.iter().filter(|user| user.uses(index)).map(joined).collect()
+    let joins = only_users(function, index, &files.joining_paths)
+        .filter(|_| files.returning_priv.contains(callee))?;
+    joins.into_iter().map(|join| read_path(function, join)).collect()
+}
+
+/// The second argument of the site at this index, if that is constant and the site's result is only read. Other code could
+/// follow a reference in the file, from its directory.
+fn read_path(function: &Trace, index: usize) -> Option<String> {
+    only_users(function, index, &LIBRARIES.files.reading_one_file)?;
+    let path = function.sites[index].arguments.get(1)?.known.term()?;
+    Some(path.as_bytes().map(String::from_utf8_lossy).or_else(|| path.as_text())?.into_owned())
+}
+
+/// The sites that use the result of the one at this index. `None` unless all are among these calls.
+fn only_users(function: &Trace, index: usize, calls: &CallSet) -> Option<Vec<usize>> {
+    let users = Vec::from_iter((0..function.sites.len()).filter(|user| function.sites[*user].uses(index)));
+    let is_listed =
+        |user: &usize| function.sites[*user].remote().is_some_and(|callee| calls.contains(callee));
+    (!function.result.comes_from(index) && users.iter().all(is_listed)).then_some(users)
 }
