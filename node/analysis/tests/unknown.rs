@@ -55,7 +55,7 @@ fn a_newer_otp_restarts_unless_the_spec_accepts_the_risk() {
 }
 
 #[test]
-fn with_a_newer_live_view_only_a_change_that_reaches_a_view_restarts() {
+fn with_a_newer_or_an_old_live_view_only_a_change_that_reaches_a_view_restarts() {
     // The module has none of the exports by which relupd recognizes a view.
     let view =
         ("cart_live", "open(Socket) -> 'Elixir.Phoenix.LiveView':stream(Socket, rates, shop_tax:rate()).");
@@ -65,6 +65,9 @@ fn with_a_newer_live_view_only_a_change_that_reaches_a_view_restarts() {
         ("1.10.0", "19", 1, 1),
         ("99.0.0-rc.1", "19", 1, 1),
         ("1.10.0", "welcome", 1, 0),
+        ("0.19.3", "19", 0, 0),
+        ("0.19.2", "19", 0, 1),
+        ("0.18.18", "welcome", 0, 0),
     ] {
         let mut shop = Shop::with_edit(&[TAX, view, mail], old, "21");
         shop.add_library("phoenix_live_view", version, &[]);

@@ -83,6 +83,7 @@ pub(crate) struct Tested {
 #[serde(deny_unknown_fields)]
 pub(crate) struct TestedLibrary {
     pub(crate) application: String,
+    pub(crate) oldest: [u32; 3],
     pub(crate) newest: String,
     pub(crate) module: String,
     pub(crate) connections: Vec<String>,

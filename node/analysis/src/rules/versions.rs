@@ -1,9 +1,10 @@
-//! Finds the versions of OTP and of libraries that are newer than relupd was tested with.
+//! Finds the versions of OTP and of libraries that are newer than relupd was tested with, or too old.
 //!
 //! relupd recognizes idle servers, LiveViews and sockets by details that their authors may change. It would then find none
 //! of them, and take that for a VM in which nothing is in the way.
 
 use super::comparison::Comparison;
+use super::connections;
 use crate::graph::Edge;
 use crate::libraries::{LIBRARIES, TestedLibrary};
 use crate::releases::Program;
@@ -26,6 +27,12 @@ pub(crate) fn relied_on(comparison: Comparison<'_>) -> Vec<RestartCause> {
         {
             all.push(untested);
         }
+        if let Some(outdated) = outdated_library(comparison.from, library)
+            && (!connections::asking_about_new_assets(comparison).is_empty()
+                || reaches_connections(comparison, library))
+        {
+            all.push(outdated);
+        }
     }
     all.into_iter().map(RestartCause::ReliesOnUntested).collect()
 }
@@ -41,16 +48,24 @@ fn untested_otp(program: &Program<'_>) -> Option<Untested> {
 }
 
 fn untested_library(program: &Program<'_>, library: &TestedLibrary) -> Option<Untested> {
+    let is_tested = |minor| Some(minor) <= minor_version(&library.newest);
+    installed(program, library).filter(|one| !minor_version(&one.version).is_some_and(is_tested))
+}
+
+fn outdated_library(program: &Program<'_>, library: &TestedLibrary) -> Option<Untested> {
+    installed(program, library).filter(|one| {
+        let numbers = one.version.split(['.', '-', '+']).map_while(|number| number.parse::<u32>().ok());
+        numbers.lt(library.oldest)
+    })
+}
+
+fn installed(program: &Program<'_>, library: &TestedLibrary) -> Option<Untested> {
     let application =
         program.info.applications.iter().find(|one| one.name.as_str() == library.application)?;
-    let version = application.version.as_str();
-    if minor_version(version).is_some_and(|minor| Some(minor) <= minor_version(&library.newest)) {
-        return None;
-    }
     Some(Untested {
         name: library.application.clone(),
         module: library.module.clone(),
-        version: version.to_owned(),
+        version: application.version.as_str().to_owned(),
         newest: library.newest.clone(),
     })
 }

@@ -40,7 +40,7 @@ pub enum StartupSubject {
     Children,
 }
 
-/// A version of OTP or of a library that is newer than relupd knows.
+/// A version of OTP or of a library that relupd does not know.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Untested {
     pub name: String,

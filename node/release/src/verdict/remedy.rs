@@ -1,7 +1,7 @@
 //! What would make an upgrade hot.
 
 use super::holder::Holder;
-use super::reason::{RestartCause, StartupSubject};
+use super::reason::{RestartCause, StartupSubject, Untested};
 use crate::function::source_name;
 
 impl RestartCause {
@@ -30,8 +30,8 @@ impl RestartCause {
                 startup_remedy(restartable, changed, *subject)
             }
             Self::Untested(_) => "upgrade relupd".to_owned(),
-            Self::ReliesOnUntested(untested) => {
-                format!("upgrade relupd; or, at your own risk, add {} to `safe_modules` in [upgrade]", untested.module)
+            Self::ReliesOnUntested(Untested { name, module, .. }) => {
+                format!("upgrade relupd or {name}, whichever is older; or, at your own risk, add {module} to `safe_modules` in [upgrade]")
             }
             Self::RepeatedConversion { .. } => "remove the conversion that the running release has already made".to_owned(),
             Self::NoDowngrade { .. } => "give code_change a clause for `{down, _}` in the newer release".to_owned(),
