@@ -29,9 +29,9 @@ defmodule Shop.Scale do
   def start_link(_), do: GenServer.start_link(__MODULE__, 0, name: __MODULE__)
   def tare(grams), do: GenServer.call(__MODULE__, {:tare, grams})
   def weigh(grams), do: GenServer.call(__MODULE__, {:weigh, grams})
-  def init(tare), do: {:ok, tare}
-  def handle_call({:tare, grams}, _from, _tare), do: {:reply, :ok, grams}
-  def handle_call({:weigh, grams}, _from, tare), do: {:reply, {grams - tare, :net}, tare}
+  def init(tare), do: {:ok, %{tare: tare}}
+  def handle_call({:tare, grams}, _from, state), do: {:reply, :ok, %{state | tare: grams}}
+  def handle_call({:weigh, grams}, _from, state), do: {:reply, {grams - state.tare, :net}, state}
 end
 
 defmodule Shop.Feed do
