@@ -3,7 +3,7 @@ defmodule Shop.Collector do
   require Logger
 
   def run(["sample", platform]) do
-    for name <- ~w(sys crashes jobs collector), not :erlang.module_loaded(:"relupd_#{name}") do
+    for name <- ~w(sys crashes jobs events origin collector), not :erlang.module_loaded(:"relupd_#{name}") do
       {:module, _} = :code.load_abs(~c"#{System.fetch_env!("COLLECTOR")}/relupd_#{name}")
     end
 
@@ -22,7 +22,7 @@ defmodule Shop.Collector do
   def run(["sessions"]), do: inspect(DynamicSupervisor.count_children(Shop.Sessions).active)
 
   def run(["remove"]) do
-    :telemetry.detach(:relupd_collector)
+    for id <- [:relupd_collector, :relupd_events], do: :telemetry.detach(id)
     inspect(:logger.remove_primary_filter(:relupd_collector))
   end
 

@@ -24,6 +24,14 @@ check(loads, []) ->
     true = code:soft_purge(shop),
     {ok, _} = load(#{version => 3, without_funs => []}),
     [] = unrun();
+check(since_load, []) ->
+    boot(),
+    1 = shop:first(),
+    [?SECOND, {added, run, 0}] = relupd_coverage:unrun_since_load(?BOTH ++ [{added, run, 0}]),
+    {ok, _} = load(#{version => 2, keeps_state => true}),
+    ?BOTH = relupd_coverage:unrun_since_load(?BOTH),
+    2 = shop:first(),
+    [?SECOND] = relupd_coverage:unrun_since_load(?BOTH);
 check(kept_state, []) ->
     boot(),
     {ok, _} = load(#{version => 2, keeps_state => true}),
@@ -49,6 +57,7 @@ check(turned_off, []) ->
     Before = code:get_coverage_mode(),
     boot(),
     Before = code:get_coverage_mode(),
+    unknown = relupd_coverage:unrun_since_load(?BOTH),
     [] = unrun();
 check(own_flag, []) ->
     boot(),

@@ -43,6 +43,7 @@ mod needs_newest_otp {
     #[test]
     fn a_load_keeps_the_flags_or_counts_them_as_lost() {
         check(&["loads"]);
+        check(&["since_load"]);
         check(&["kept_state"]);
         check(&["foreign_load"]);
     }
@@ -96,6 +97,11 @@ fn a_stop_waits_for_output_sockets_and_programs() {
 #[test]
 fn the_collector_counts_each_request_and_crash_once() {
     run_with_modules("collected", "link.sock", "all counts are right");
+}
+
+#[test]
+fn the_collector_follows_jobs_and_events_and_names_the_function_of_the_app() {
+    run_with_modules("followed", "lib", "all events are followed");
 }
 
 #[test]

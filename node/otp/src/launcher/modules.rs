@@ -11,7 +11,7 @@ use std::path::Path;
 pub(super) const COVERAGE: &str = "relupd_coverage";
 
 /// Compiled from the `.erl` files in the same directory.
-const MODULES: [(&str, &[u8]); 42] = [
+const MODULES: [(&str, &[u8]); 44] = [
     ("relupd_clients", include_bytes!("../vm/relupd_clients.beam")),
     ("relupd_console", include_bytes!("../vm/relupd_console.beam")),
     ("relupd_shells", include_bytes!("../vm/relupd_shells.beam")),
@@ -49,6 +49,8 @@ const MODULES: [(&str, &[u8]); 42] = [
     ("relupd_load", include_bytes!("../vm/relupd_load.beam")),
     ("relupd_upgrade", include_bytes!("../vm/relupd_upgrade.beam")),
     ("relupd_crashes", include_bytes!("../vm/relupd_crashes.beam")),
+    ("relupd_events", include_bytes!("../vm/relupd_events.beam")),
+    ("relupd_origin", include_bytes!("../vm/relupd_origin.beam")),
     ("relupd_collector", include_bytes!("../vm/relupd_collector.beam")),
     ("relupd_releases", include_bytes!("../vm/relupd_releases.beam")),
     ("relupd_restart", include_bytes!("../vm/relupd_restart.beam")),

@@ -1,10 +1,10 @@
-%% Counts crashes, error logs and requests until the daemon takes them.
+%% Counts crashes, error logs, requests, events and jobs until the daemon takes them.
 %%
 %% The hooks run in the processes that log or serve requests. They only update counters and bounded tables, and send no
 %% message, so a storm of events fills no mailbox. Nothing is linked to the collector, and the next sample restarts it.
 -module(relupd_collector).
 -export([booting/0, booted/0, installing/0, sample/1]).
--export([init/0, log/2, request/4]).
+-export([init/0, log/2, request/4, event/4]).
 
 %% Further distinct crashes between two samples are only counted.
 -define(SIGNATURES, 256).
@@ -24,6 +24,8 @@
 -define(LENGTHS, 64).
 %% A key in the dictionary of Bandit's processes: `open` during a request, and `failed` after its exception event.
 -define(REQUEST, '$relupd_request').
+%% A key in the dictionary of a process that is raising an exception: the handler that telemetry has named for it.
+-define(HANDLER, '$relupd_handler').
 %% The indexes of the counters. Bucket N holds the requests that took less than 2^N ms, and the last one all slower ones.
 -define(ERRORS, 1).
 -define(RESTARTS, 2).
@@ -33,8 +35,9 @@
 -define(STARTED, 6).
 -define(HEALTH_CHECKS, 7).
 -define(FAILED_CHECKS, 8).
--define(FIRST_BUCKET, 9).
--define(LAST_BUCKET, 24).
+-define(WORK, #{event => 9, failed_event => 10, job => 11, failed_job => 12}).
+-define(FIRST_BUCKET, 13).
+-define(LAST_BUCKET, 28).
 
 -record(state, {counters :: counters:counters_ref(),
                 %% The counters, the memory and the time at the last sample.
@@ -120,7 +123,7 @@ shared_counters() ->
 loop(State) ->
     receive
         {sample, Asker, Tag, Platform} ->
-            {Sample, Next} = take(with_platform(Platform, State)),
+            {Sample, Next} = take(Platform, with_platform(Platform, State)),
             Asker ! {Tag, Sample},
             loop(Next);
         {booting, Asker} ->
@@ -145,22 +148,29 @@ with_platform(Applications, #state{platform = Known} = State) when map_size(Know
 with_platform(_Applications, State) ->
     State.
 
-take(#state{counters = Counters, platform = Platform} = State) ->
+take(Applications, #state{counters = Counters, platform = Platform} = State) ->
     Now = State#state{totals = totals(Counters), memory = memory(), at = relupd_sys:now_ms()},
-    [Errors, Restarts, Crashes, ServerErrors, Untimed, Started, HealthChecks, FailedChecks | Buckets] =
-        lists:zipwith(fun erlang:'-'/2, Now#state.totals, State#state.totals),
-    {Signatures, LongLived} =
-        lists:unzip([{{Type, Cause, own(Frames, Initial, Platform), Count, Client}, Ended}
-                     || {Key, _, _, _} <- ets:tab2list(?MODULE),
-                        {{Type, Cause, Frames, Initial}, Count, Client, Ended} <- ets:take(?MODULE, Key)]),
+    [Errors, Restarts, Crashes, ServerErrors, Untimed, Started, HealthChecks, FailedChecks,
+     Events, FailedEvents, Jobs, FailedJobs | Buckets] = lists:zipwith(fun erlang:'-'/2, Now#state.totals, State#state.totals),
+    Rows = [Row || {Key, _, _, _} <- ets:tab2list(?MODULE), Row <- ets:take(?MODULE, Key)],
+    {Signatures, LongLived, Origins} =
+        lists:unzip3([{{Type, Cause, outside(Platform, Frames, Initial), Count, Client}, Ended,
+                       {Source, relupd_origin:find(Frames, Handler, Initial, Project)}}
+                      || Rows =/= [], Project <- [relupd_origin:project(Applications)],
+                         {{{Type, Cause, Frames, Initial}, Source, Handler}, Count, Client, Ended} <- Rows]),
     #{level := Level} = logger:get_primary_config(),
     {#{span_ms => Now#state.at - State#state.at,
        errors => Errors,
        restarts => Restarts,
        crashes => Crashes,
        signatures => Signatures,
-       %% One number for each signature. An older daemon would reject longer rows.
+       %% These two have one element for each signature. An older daemon would reject longer rows.
        long_lived => list_to_tuple(LongLived),
+       origins => list_to_tuple(Origins),
+       events => Events + FailedEvents,
+       failed_events => FailedEvents,
+       jobs => Jobs + FailedJobs,
+       failed_jobs => FailedJobs,
        requests => Untimed + lists:sum(Buckets),
        started => Started,
        health_checks => HealthChecks,
@@ -174,9 +184,9 @@ take(#state{counters = Counters, platform = Platform} = State) ->
        sees_errors => not lists:member(Level, [critical, alert, emergency, none]),
        sees_requests => attach(Counters)}, Now}.
 
-own(Frames, Initial, Platform) ->
-    Own = fun(Calls) -> [Call || {Module, _, _} = Call <- Calls, not is_map_key(Module, Platform)] end,
-    hd([Some || [_ | _] = Some <- [Own(Frames), Own(Initial)]] ++ [lists:sublist(Frames, 1)]).
+outside(Platform, Frames, Initial) ->
+    Outside = fun(Calls) -> [Call || {Module, _, _} = Call <- Calls, not is_map_key(Module, Platform)] end,
+    hd([Some || [_ | _] = Some <- [Outside(Frames), Outside(Initial)]] ++ [lists:sublist(Frames, 1)]).
 
 totals(Counters) ->
     [counters:get(Counters, Index) || Index <- lists:seq(1, ?LAST_BUCKET)].
@@ -194,19 +204,25 @@ attach(Counters) ->
         #{filters := [{?MODULE, Filter} | _]} -> ok;
         #{} -> _ = logger:remove_primary_filter(?MODULE), logger:add_primary_filter(?MODULE, Filter)
     end,
-    try whereis(telemetry_handler_table) =/= undefined andalso attach_requests(request_events())
+    try whereis(telemetry_handler_table) =/= undefined andalso attach_telemetry()
     catch _:_ -> false
     end.
 
-attach_requests([]) ->
+-spec attach_telemetry() -> SeesRequests :: boolean().
+attach_telemetry() ->
+    _ = attach(relupd_events, relupd_events:names(), fun ?MODULE:event/4),
+    attach(?MODULE, request_events(), fun ?MODULE:request/4).
+
+-spec attach(Id :: atom(), [[atom()]], function()) -> boolean().
+attach(_Id, [], _Handler) ->
     false;
-attach_requests([Event | _] = Events) ->
+attach(Id, [Event | _] = Events, Handler) ->
     Config = erlang:convert_time_unit(1, millisecond, native),
-    case [Known || #{id := ?MODULE, config := Known} <- telemetry(list_handlers, [Event])] of
+    case [Known || #{id := Its, config := Known} <- telemetry(list_handlers, [Event]), Its =:= Id] of
         [Config] -> true;
         _ ->
-            _ = telemetry(detach, [?MODULE]),
-            telemetry(attach_many, [?MODULE, Events, fun ?MODULE:request/4, Config]) =:= ok
+            _ = telemetry(detach, [Id]),
+            telemetry(attach_many, [Id, Events, Handler, Config]) =:= ok
     end.
 
 %% The library is part of the app, if at all, so dialyzer cannot check these calls.
@@ -276,11 +292,17 @@ count_if_crash(Event, Counters) ->
             count_crash(Found, Counters)
     end.
 
+count_crash(Found, Counters) ->
+    Handler = case erase(?HANDLER) of undefined -> none; Named -> Named end,
+    _ = Found =/= none andalso counters:add(Counters, ?CRASHES, 1),
+    add_to_row(Found, process, Handler).
+
 %% A row keeps its client for as long as all of its crashes have the same one.
-count_crash(none, _Counters) ->
+-spec add_to_row(relupd_crashes:found(), Source :: process | job | response, Handler :: mfa() | none) -> term().
+add_to_row(none, _Source, _Handler) ->
     false;
-count_crash({Crash, Client, Ended}, Counters) ->
-    counters:add(Counters, ?CRASHES, 1),
+add_to_row({Found, Client, Ended}, Source, Handler) ->
+    Crash = {Found, Source, Handler},
     _ = Ended =:= self() andalso ets:insert(?LONG_LIVED, {last, Crash, whereis_parent()}),
     LongLived = case is_pid(Ended) andalso ets:member(?LONG_LIVED, booting) of
         true -> 1;
@@ -295,7 +317,33 @@ count_crash({Crash, Client, Ended}, Counters) ->
         [] -> ets:info(?MODULE, size) < ?SIGNATURES
     end andalso ets:update_counter(?MODULE, Crash, [{2, 1}, {4, LongLived}], {Crash, 0, Client, 0}).
 
-%% A telemetry handler. Telemetry would detach one that raises, and log that.
+%% The telemetry handler for `relupd_events`. Telemetry would detach one that raises, and log that.
+-spec event([atom()], map(), map(), Config :: term()) -> ok.
+event(Event, _Measurements, Metadata, _Config) ->
+    try
+        lists:foreach(fun(Effect) -> count_effect(Effect, Metadata) end, relupd_events:effects(Event, Metadata))
+    catch
+        _:_ -> ok
+    end.
+
+-spec count_effect(relupd_events:effect(), Metadata :: map()) -> term().
+count_effect({count, Work}, _Metadata) ->
+    increment(map_get(Work, ?WORK));
+%% An exception may pass through several handlers. The first is the innermost.
+count_effect({raised, Handler}, _Metadata) ->
+    Handler =/= none andalso get(?HANDLER) =:= undefined andalso put(?HANDLER, Handler);
+count_effect({caught, Handler, Reason, Stack}, _Metadata) ->
+    increment(?CRASHES),
+    add_to_row(relupd_crashes:from_job(Reason, Stack), job, Handler);
+count_effect({{responded, Type}, Handler}, #{conn := Conn}) ->
+    add_to_row(relupd_crashes:from_response(Type, Conn), response, Handler).
+
+-spec increment(pos_integer()) -> ok.
+increment(Index) ->
+    {Counters, _Lengths} = persistent_term:get(?MODULE),
+    counters:add(Counters, Index, 1).
+
+%% The telemetry handler for requests.
 -spec request([atom()], map(), map(), PerMillisecond :: pos_integer()) -> ok.
 request([Library, _, Step] = Event, Measurements, Metadata, PerMillisecond) ->
     try
@@ -351,6 +399,7 @@ count_end(Event, Measurements, Metadata, Counters, Lengths, PerMillisecond) ->
 %% Whether and how Bandit logs an exception depends on its version and options. Cowboy's are left to proc_lib's report,
 %% because its events come from another process.
 follow_bandit([bandit, _, start], _Metadata, _Counters) ->
+    erase(?HANDLER),
     put(?REQUEST, open);
 follow_bandit([bandit, _, stop], _Metadata, _Counters) ->
     erase(?REQUEST);

@@ -3,7 +3,7 @@
 %% From OTP 27 on, the JIT can set a flag in each function when it is first entered. A load resets the flags of its module, so
 %% a table keeps them. Whatever is uncertain counts as having run.
 -module(relupd_coverage).
--export([enable/0, start/0, unrun/2, save/1, lose/0, lose_if_in_use/2]).
+-export([enable/0, start/0, unrun/2, unrun_since_load/1, save/1, lose/0, lose_if_in_use/2]).
 -export([start_link/0, init/1, report/2, inherit/2]).
 
 %% The compiler of OTP 25 does not know these functions.
@@ -66,6 +66,7 @@ follow_peers(Supervisor) ->
 %% Gives the flags to the VM that replaces this one in an overlap, which would otherwise have a peer that is gone. The VMs of
 %% other hosts get nothing. What this VM has inherited is not passed on: a value that comes through every overlap is not one
 %% that a restart would remove.
+-spec hand_over() -> ok.
 hand_over() ->
     Successors = [Node || Node <- relupd_cluster:other_life(), lists:member(Node, nodes())],
     case Successors =/= [] andalso lookup(lost) =:= [] of
@@ -84,6 +85,7 @@ inherit(Peer, Flags) ->
     Rows = [{{inherited, Module}, case version(Module) of Version -> Ran; _Other -> unknown end} || {Module, Version, Ran} <- Flags],
     insert([Row || is_kept(), Row <- [{replaced, Peer} | Rows]]).
 
+-spec identity() -> peer().
 identity() ->
     {node(), erlang:system_info(creation)}.
 
@@ -105,6 +107,16 @@ unrun(Functions, Timeout) ->
     OfPeers = [Reply || is_kept(), Reply <- erpc:multicall(nodes(), ?MODULE, report, [Functions, Versions], Timeout)],
     %% This VM comes last, so that nothing it runs during the wait is missed.
     in_all([{ok, report(Functions, Versions)} | OfPeers]).
+
+%% Those of these functions that this VM has not entered since it loaded their modules. A module that it has not loaded, as in
+%% interactive mode, has run nothing.
+-spec unrun_since_load([mfa()]) -> [mfa()] | unknown.
+unrun_since_load(Functions) ->
+    Flags = [{Module, flags(Module)} || Module <- lists:usort([Module || {Module, _, _} <- Functions]), erlang:module_loaded(Module)],
+    case is_kept() andalso lists:all(fun({_Module, Its}) -> is_list(Its) end, Flags) of
+        true -> Functions -- [{Module, Name, Arity} || {Module, Its} <- Flags, {{Name, Arity}, Flag} <- Its, Flag =/= false, Flag =/= 0];
+        false -> unknown
+    end.
 
 in_all(Replies) ->
     Reports = [Report || {ok, {_, _, _} = Report} <- Replies],

@@ -1,7 +1,7 @@
 %% Recognizes crashes in events, and reduces each to a few atoms. This runs in the process that reports one, so it only
 %% looks at a bounded part of the event. No message, argument or state is kept.
 -module(relupd_crashes).
--export([from_event/1, from_bandit/1, http_status/1]).
+-export([from_event/1, from_bandit/1, from_job/2, from_response/2, http_status/1]).
 -export_type([found/0]).
 
 -define(FRAMES, 12).
@@ -85,6 +85,19 @@ from_bandit(#{exception := #{'__struct__' := 'Elixir.Plug.Conn.WrapperError', re
     in_request(elixir('Elixir.Exception', normalize, [error, Reason, Stack]), Stack, maps:get(conn, Metadata, none));
 from_bandit(#{kind := Kind, exception := Reason, stacktrace := Stack} = Metadata) ->
     in_request(case Kind of throw -> {nocatch, Reason}; _ -> Reason end, Stack, maps:get(conn, Metadata, none)).
+
+%% Takes what a library of queues has caught. Oban wraps an exit or a throw.
+-spec from_job(Reason :: term(), Stack :: list()) -> found().
+from_job(#{'__struct__' := 'Elixir.Oban.CrashError', reason := Reason}, Stack) ->
+    from_job(Reason, Stack);
+from_job(Reason, Stack) ->
+    {crash(Reason, Stack, []), unknown, none}.
+
+%% Takes a connection that gets an error response without a crash, as it does if its handler rescues an exception. The cause may
+%% be a dependency or the client, so it counts like an outage.
+-spec from_response(Type :: atom(), Conn :: map()) -> found().
+from_response(Type, Conn) ->
+    {{Type, outage, [], []}, client(Conn), none}.
 
 in_request(Reason, Stack, Conn) ->
     case http_status(Reason) < 500 orelse lists:prefix("Elixir.Bandit.", atom_to_list(type(Reason, ?NESTING))) of

@@ -351,6 +351,8 @@ query(end_of_hold) ->
     relupd_hold:await_end();
 query({sample, Platform}) ->
     relupd_collector:sample(Platform);
+query({unrun_since_load, Functions}) ->
+    relupd_coverage:unrun_since_load(Functions);
 query(connections) ->
     relupd_cluster:connections();
 query({clients, Function, Argument}) ->
