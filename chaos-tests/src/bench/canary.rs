@@ -59,7 +59,7 @@ async fn verdicts(bench: &Benchmarks, releases: &Releases, report: &mut RunRepor
     let directory = bench.directory.join("canary");
     let (recordings, replay) = (Recordings::record(releases).await?, Replay::full(rand::random()));
     report.note(format!("canary replay: {replay:?}"));
-    let replayed = replay.all(&recordings)?;
+    let replayed = [replay.all(&recordings)?, replay.with_default_bakes().all(&recordings)?].concat();
     let stage = async |name: &str, nodes, versions: &[&str]| {
         Stage::set_up(&directory.join(name), bench.binaries.clone(), nodes, (releases, versions)).await
     };

@@ -9,13 +9,15 @@ use super::trials;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
-use relupd_core::gates::{Activity, History, Judgement, Monitor, Part, Rates, Sample, Subject};
+use relupd_core::gates::{Activity, Evidence, History, Judgement, Monitor, Part, Rates, Sample, Subject};
 use relupd_core::ids::RolloutId;
 use relupd_core::samples::{release, version};
+use relupd_core::spec::{self, AppSpec, ReleaseTraits};
 use relupd_core::state::rollout::finding::Finding;
-use relupd_core::{spec, words};
+use relupd_core::words;
+use relupd_release::function::{ChangedCode, FunctionId};
 use relupd_sys::clock::Monotonic;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +36,6 @@ const SHORT: RangeInclusive<u64> = BASELINE.as_secs()..=120;
 const STEP: Duration = Duration::from_millis(250);
 const IDLE_STEP: Duration = Duration::from_secs(10);
 
-/// The default of `health.interval`. A bake starts with the second check that passes.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 
 /// How long a node that restarts serves nothing.
@@ -53,17 +54,35 @@ pub struct Replay {
     samples_per_judgement: usize,
     /// How often each trial is played in each setting.
     repeats: usize,
+    /// Whether relupd chooses the bakes, which then end with enough evidence. Otherwise each takes 30 s.
+    has_default_bakes: bool,
 }
 
 impl Replay {
     /// Fast enough for a debug build. Generating baselines and judging take most of the time, so it does less of both.
-    pub const QUICK: Self =
-        Self { seed: 1, rollouts_per_baseline: 40, samples_per_judgement: 12, repeats: 2 };
+    pub const QUICK: Self = Self {
+        seed: 1,
+        rollouts_per_baseline: 40,
+        samples_per_judgement: 12,
+        repeats: 2,
+        has_default_bakes: false,
+    };
 
     /// Gives each rollout its own baseline, and judges after every sample as the daemon does.
     #[must_use]
     pub const fn full(seed: u64) -> Self {
-        Self { seed, rollouts_per_baseline: 1, samples_per_judgement: 1, repeats: 5 }
+        Self {
+            seed,
+            rollouts_per_baseline: 1,
+            samples_per_judgement: 1,
+            repeats: 5,
+            has_default_bakes: false,
+        }
+    }
+
+    #[must_use]
+    pub const fn with_default_bakes(self) -> Self {
+        Self { has_default_bakes: true, ..self }
     }
 
     /// Plays each series, and the trials.
@@ -72,7 +91,7 @@ impl Replay {
         for &version in CHAIN.iter().chain(&[BROKEN]) {
             signals.insert(version, recordings.signals(version)?);
         }
-        let player = Player { recordings, signals };
+        let player = Player { recordings, signals, has_default_bakes: self.has_default_bakes };
         let mut outcomes = Vec::new();
         for sort in &SORTS {
             outcomes.extend(self.series(&player, (0..REGRESSIONS).map(|number| (sort.case(number), NODES)))?);
@@ -125,6 +144,7 @@ struct Player<'r> {
     recordings: &'r Recordings,
     /// By version.
     signals: BTreeMap<&'static str, Signals>,
+    has_default_bakes: bool,
 }
 
 impl Player<'_> {
@@ -146,6 +166,14 @@ impl Player<'_> {
         baseline
     }
 
+    fn spec(&self, case: &Case) -> anyhow::Result<AppSpec> {
+        let text = format!("name = \"shop\"\nroot = \"/opt/shop\"\n{}", case.spec);
+        Ok(match self.has_default_bakes {
+            true => spec::read(&text)?.with_defaults(&ReleaseTraits::default(), None),
+            false => spec::parse(&text)?,
+        })
+    }
+
     /// Upgrades one node at a time, as the agent would.
     fn play(
         &self,
@@ -154,7 +182,7 @@ impl Player<'_> {
         (baseline, samples_per_judgement): (&Baseline, usize),
         random: &mut SmallRng,
     ) -> anyhow::Result<Outcome> {
-        let spec = spec::parse(&format!("name = \"shop\"\nroot = \"/opt/shop\"\n{}", case.spec))?;
+        let spec = self.spec(case)?;
         let subject = Subject::new(RolloutId(1), case.upgrade().map(release), &spec);
         let subject = Arc::new(Subject { is_hot: method == Method::Hot, ..subject });
         let [from, to] = case.upgrade().map(|version| &self.signals[version]);
@@ -173,9 +201,16 @@ impl Player<'_> {
             nodes[index].change(to, method, now);
             let loaded = traffic(now + down);
             now += down + STEP;
+            let bake = spec.upgrade.canary_bake.filter(|_| index == 0).unwrap_or(spec.upgrade.bake);
+            let subject = Arc::new(Subject { bake, ..Subject::clone(&subject) });
             nodes[index].begin_trial(&subject, (&loaded, load.as_ref()), now);
             let began = now;
-            while nodes[index].is_baking(subject.bake, (now - began).saturating_sub(PROBE_EVERY)) {
+            // A bake starts with the second check that passes.
+            while is_baking(&nodes, index, &subject, (now - began).saturating_sub(spec.health.interval)) {
+                // At worst, the broken function runs as soon as any request may reach it.
+                if to.version != BROKEN || traffic(now).checkout.is_some() || load.is_some() {
+                    nodes[index].monitor.record_unrun(BTreeSet::new(), jiff::Timestamp::UNIX_EPOCH);
+                }
                 for _ in 0..samples_per_judgement {
                     serve(&mut nodes, &traffic(now), now + STEP);
                     now += STEP;
@@ -267,13 +302,9 @@ impl<'s> Node<'s> {
         if !samples_before {
             self.record(&sample);
         }
-        self.monitor.set_changed_modules(self.release.changed_modules.clone());
-    }
-
-    fn is_baking(&self, bake: Duration, age: Duration) -> bool {
-        self.judgement
-            .as_ref()
-            .is_none_or(|one| one.is_pending || age < bake * if one.is_undecided { 2 } else { 1 })
+        let functions = [FunctionId::new("Elixir.Shop.Checkout", "run", 1)].into();
+        self.monitor
+            .set_changed_code(ChangedCode { modules: self.release.changed_modules.clone(), functions });
     }
 
     /// What the collector counts from the last sample until `now`.
@@ -313,6 +344,19 @@ impl<'s> Node<'s> {
         let at = jiff::Timestamp::UNIX_EPOCH + self.sampled;
         self.monitor.record(Ok(sample), at);
     }
+}
+
+/// Whether the node at `index` goes on with a bake of this age. The first node is the canary.
+fn is_baking(nodes: &[Node<'_>], index: usize, subject: &Subject, age: Duration) -> bool {
+    let Some(own) = nodes[index].judgement.as_ref().filter(|own| !own.is_pending) else { return true };
+    let mut earlier = nodes[..index].iter().filter_map(|node| node.judgement.as_ref());
+    let is_shown = earlier.any(|judgement| judgement.evidence == Evidence::Enough);
+    let bake = match own.evidence.shortest_bake(index == 0, is_shown) {
+        _ if own.is_undecided => subject.bake + subject.longest_bake,
+        Some(shortest) => shortest.min(subject.bake),
+        None => subject.bake,
+    };
+    age < bake
 }
 
 /// Adds all but the start of a request. Like the collector, it keeps one row for each signature.

@@ -75,9 +75,17 @@ async fn replayed_regressions_are_caught_and_harmless_changes_are_not_rolled_bac
         let (_directory, releases) = releases(HARMLESS.len()).await;
         Recordings::record(&releases).await.unwrap().save().unwrap();
     }
-    let recordings = Recordings::load().unwrap();
+    assert_within_bounds(Replay::QUICK);
+}
+
+#[test]
+fn the_replays_keep_their_bounds_if_bakes_end_with_enough_evidence() {
+    assert_within_bounds(Replay::QUICK.with_default_bakes());
+}
+
+fn assert_within_bounds(replay: Replay) {
     let mut report = RunReport::default();
-    let outcomes = Replay::QUICK.all(&recordings).unwrap();
+    let outcomes = replay.all(&Recordings::load().unwrap()).unwrap();
     for figure in cases::figures(&outcomes) {
         report.push(figure);
     }

@@ -14,11 +14,10 @@ pub(crate) fn errors_text(app: &str, list: &v1::ListErrorsResponse, now: Timesta
     }
     let mut table = table(&["count", "crash", "first in", "last seen", "nodes"]);
     for error in &list.errors {
-        // Two signatures can differ only in their callers.
-        let top = |error: &v1::AppError| (error.kind.clone(), error.frames.first().cloned());
-        let is_ambiguous = list.errors.iter().filter(|other| top(other) == top(error)).count() > 1;
-        let shown = if verbose || is_ambiguous { error.frames.len() } else { 1 };
-        let frames = error.frames.get(..shown).unwrap_or_default();
+        // Two signatures can differ only in their other frames.
+        let is_alike = |other: &&v1::AppError| other.kind == error.kind && site(other) == site(error);
+        let is_ambiguous = list.errors.iter().filter(is_alike).count() > 1;
+        let frames = if verbose || is_ambiguous { &error.frames } else { site(error) };
         let place = if frames.is_empty() { String::new() } else { format!(" in {}", frames.join(" < ")) };
         table.add_row([
             error.count.to_string(),
@@ -29,6 +28,15 @@ pub(crate) fn errors_text(app: &str, list: &v1::ListErrorsResponse, now: Timesta
         ]);
     }
     table.text()
+}
+
+/// The app's own function, or else the innermost frame if there is one.
+fn site(error: &v1::AppError) -> &[String] {
+    if error.origin.is_empty() {
+        error.frames.get(..1).unwrap_or_default()
+    } else {
+        std::slice::from_ref(&error.origin)
+    }
 }
 
 pub(crate) fn dumps_text(app: &str, list: &v1::ListDumpsResponse) -> String {

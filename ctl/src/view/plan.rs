@@ -221,8 +221,13 @@ pub(crate) fn pace(plan: &v1::Plan) -> String {
     let rounds = |nodes: usize| u32::try_from(nodes.div_ceil(at_a_time)).unwrap_or(u32::MAX);
     let least =
         if canaries + others == 0 { bake } else { canary_bake * rounds(canaries) + bake * rounds(others) };
-    let least = if least.is_zero() { String::new() } else { format!(", at least {}", human::span(least)) };
-    order + &least
+    let may_be_less =
+        plan.bake_may_end_early && plan.steps.iter().any(|step| step.method() == v1::Method::Hot);
+    match human::span(least) {
+        _ if least.is_zero() => order,
+        span if may_be_less => format!("{order}, {span} of bake or less with enough evidence"),
+        span => format!("{order}, at least {span}"),
+    }
 }
 
 /// The overall result of the checks; empty if none were run.

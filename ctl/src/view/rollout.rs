@@ -134,9 +134,10 @@ pub(crate) fn success_text(rollout: &v1::Rollout, now: Timestamp) -> Option<Stri
             .unwrap_or_else(|| "only the health checks verified it".to_owned()),
     );
     let warnings = || rollout.nodes.iter().flat_map(|node| &node.warnings);
-    // The counts above show neither trouble on unchanged nodes, nor why a crash in the new code did not halt the rollout.
+    // The counts above show neither trouble on unchanged nodes, nor why a crash in the new code did not halt the rollout. A
+    // first installation has no counts.
     let has_own_crash = warnings().any(|warning| warning.in_changed_code);
-    if has_own_crash || warnings().any(|warning| warning.gate == "peers") {
+    if has_own_crash || method == v1::Method::First || warnings().any(|warning| warning.gate == "peers") {
         lines.extend(warnings_text(&rollout.nodes));
     }
     let mut observed = rollout.nodes.iter().filter_map(|node| node.observed.as_ref());
@@ -262,7 +263,17 @@ fn observed_text(nodes: &[v1::NodeProgress], verbose: bool) -> Option<String> {
         lines.truncate(SHOWN);
         lines.push(format!("and {others}, which --verbose shows"));
     }
+    lines.extend(exercise_lines(nodes));
     (!lines.is_empty()).then(|| lines.join("\n"))
+}
+
+/// Says which changed functions have run. It names the nodes unless there is a single canary.
+fn exercise_lines(nodes: &[v1::NodeProgress]) -> Vec<String> {
+    let known = Vec::from_iter(nodes.iter().filter_map(|node| Some((node, &node.exercise.as_ref()?.text))));
+    match known.as_slice() {
+        [(node, text)] if node.canary => vec![format!("the canary {text}")],
+        _ => known.iter().map(|(node, text)| format!("{} {text}", node.node_name)).collect(),
+    }
 }
 
 fn warnings_text(nodes: &[v1::NodeProgress]) -> Option<String> {

@@ -59,10 +59,10 @@ mod verdict;
 
 pub use beam::{Beam, BeamError, Interface, Kind, Records, StartFunction, key_term};
 pub use diff::applications::ApplicationChange;
+pub use diff::code::changed_code;
 pub use diff::configuration::KeyChange;
 pub use diff::kind::ChangeKind;
 pub use diff::library_modules::ModuleChange;
-pub use diff::modules::changed_modules;
 pub use diff::summary::ReleaseDiff;
 pub use diff::supervisors::{Children, SupervisorChange};
 pub use diff::tasks::changes_task;

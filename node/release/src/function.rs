@@ -1,6 +1,7 @@
 //! Names of modules and functions, written as their authors write them.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt;
 
 const ELIXIR: &str = "Elixir.";
@@ -36,6 +37,15 @@ impl fmt::Display for FunctionId {
         let separator = if is_elixir(&self.module) { '.' } else { ':' };
         write!(f, "{}{separator}{}/{}", source_name(&self.module), self.name, self.arity)
     }
+}
+
+/// What a release changes in the code of the previous one.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangedCode {
+    /// The modules that were added or removed, or that behave differently.
+    pub modules: BTreeSet<String>,
+    /// The functions that were added or edited, without generated ones.
+    pub functions: BTreeSet<FunctionId>,
 }
 
 /// A module's name without the prefix that Elixir adds.

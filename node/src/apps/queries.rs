@@ -152,7 +152,8 @@ fn to_json(value: &impl serde::Serialize) -> Result<Vec<u8>, HostError> {
 fn app_error((signature, Known { count, first, last, .. }): (&Signature, &Known)) -> v1::AppError {
     v1::AppError {
         kind: signature.kind.clone(),
-        frames: signature.frames.iter().map(ToString::to_string).collect(),
+        frames: signature.functions().map(ToString::to_string).collect(),
+        origin: signature.origin.as_ref().map(ToString::to_string).unwrap_or_default(),
         count: *count,
         first_version: first.1.to_string(),
         first_at: Some(relupd_proto::time(first.0)),

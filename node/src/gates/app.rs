@@ -12,6 +12,7 @@ use crate::telemetry::Metrics;
 use futures::FutureExt as _;
 use futures::future::join_all;
 use relupd_core::chain;
+use relupd_core::format::Format;
 use relupd_core::gates::{
     Activity, History, Judgement, Monitor, PeerBaseline, ProxyTotals, Sample, Stability, Subject,
 };
@@ -39,6 +40,7 @@ use tokio::time::{sleep, timeout};
 const SAVE_EVERY: Duration = Duration::from_secs(60);
 const SAMPLE_WITHIN: Duration = Duration::from_secs(3);
 const COMPARED_WITHIN: Duration = Duration::from_secs(1);
+const CHECKED_WITHIN: Duration = Duration::from_secs(1);
 const EXPORT_EVERY: Duration = Duration::from_secs(2);
 
 /// The proxy does not report while it reloads, which must not hold up a judgement.
@@ -193,6 +195,7 @@ impl AppMonitor {
         if monitor.samples_before(&next) {
             self.sample(&mut monitor).await;
         }
+        self.trace("activity", &next.summary());
         monitor.switch(next, monotonic());
         self.save(monitor.history()).await;
         monitor.sample_interval()
@@ -240,7 +243,9 @@ impl AppMonitor {
         drop(monitor);
         let (cluster, node) = (&self.context.cluster, self.context.cluster.me());
         for late in found {
-            let crash = RepeatedCrash::new(late.version, &late.signature.to_string(), late.count);
+            let function = late.first_run_of.filter(|_| cluster.state().format >= Format::OF_0_7);
+            let crash = RepeatedCrash::new(late.version, &late.signature.to_string(), late.count)
+                .with_first_run_of(function.map(|function| function.to_string()).as_deref());
             if !cluster.state().lacks_late_crash(node, &self.app, &crash) {
                 continue;
             }
@@ -283,12 +288,15 @@ impl AppMonitor {
         monitor.judge(monotonic())
     }
 
-    async fn compare_releases(&self, Subject { from, to, has_vm, .. }: &Subject) {
-        if !has_vm {
+    async fn compare_releases(&self, Subject { from, to, has_vm, is_first, .. }: &Subject) {
+        if !has_vm || *is_first {
             return;
         }
-        match self.context.releases.changed_modules(from, to).await {
-            Ok(modules) => self.monitor.lock().await.set_changed_modules(modules),
+        match self.context.releases.changed_code(from, to).await {
+            Ok(changed) => {
+                self.trace("changed", &changed);
+                self.monitor.lock().await.set_changed_code(changed);
+            }
             Err(error) => {
                 tracing::info!(app = %self.app, error = chain(&error), "cannot tell which modules changed")
             }
@@ -318,7 +326,8 @@ impl AppMonitor {
 
     async fn sample(&self, monitor: &mut Monitor) -> Option<String> {
         let vm = self.vm.as_ref()?;
-        // The proxy comes first: a caller that is cancelled while it waits for the proxy would lose the VM's sample.
+        // The sample comes last: a caller that is cancelled while it waits for anything else would lose it.
+        self.check_functions(vm, monitor).await;
         let totals = self.proxy_totals(vm).await;
         let mut sample = self.ask(vm).await;
         // The proxy has metrics of its own.
@@ -328,6 +337,7 @@ impl AppMonitor {
                 self.context.meter.lock().await.add_sample(self.app.clone(), &sample.rates);
             }
             monitor.fill_requests(sample, totals);
+            self.trace("sample", sample);
         }
         monitor.record(sample.as_ref().map_err(String::as_str), wall());
         if let Ok(sample) = &sample {
@@ -335,6 +345,22 @@ impl AppMonitor {
             self.usage.lock().await.add(sample, monotonic());
         }
         sample.map_or_else(Some, |sample| sample.misses_crashes.then(|| MISSES_CRASHES.to_owned()))
+    }
+
+    /// Asks the VM which changed functions have run. Without a response, they count as they did before.
+    async fn check_functions(&self, vm: &AppVm, monitor: &mut Monitor) {
+        let Some(functions) = monitor.functions_to_check(monotonic()) else { return };
+        let what = "cannot tell which functions have run";
+        let response = timeout(CHECKED_WITHIN, vm.unrun_since_load(&functions)).await.ok_or_debug(what);
+        if let Some(unrun) = response.and_then(|response| response.ok_or_debug(what)).flatten() {
+            self.trace("unrun", &unrun);
+            monitor.record_unrun(unrun, wall());
+        }
+    }
+
+    /// Logs what the monitor is given, so that a verdict can be retraced and replayed.
+    fn trace(&self, input: &str, value: &impl serde::Serialize) {
+        tracing::trace!(app = %self.app, input, value = %serde_json::json!(value), "input of the gates");
     }
 
     async fn proxy_totals(&self, vm: &AppVm) -> Option<ProxyTotals> {
@@ -420,6 +446,8 @@ mod tests {
             is_undecided: true,
             is_pending: false,
             observed: None,
+            evidence: relupd_core::gates::Evidence::Lacking,
+            exercise: None,
         };
         let (judged, seen) = watch::channel(Some(Arc::new(last.clone())));
         drop(PendingOnDrop(judged));

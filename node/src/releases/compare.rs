@@ -4,7 +4,7 @@ use super::relup::{AppupFiles, check_appups};
 use super::{NodeReleases, ReadEntry, RequestError};
 use async_trait::async_trait;
 use relupd_analysis::{
-    Appups, Changes, DerivedRelup, Release, ReleaseDiff, Upgrade, changed_modules, changes_task, is_platform,
+    Appups, Changes, DerivedRelup, Release, ReleaseDiff, Upgrade, changed_code, changes_task, is_platform,
     start_alike,
 };
 use relupd_core::format::Format;
@@ -14,6 +14,7 @@ use relupd_core::state::rejection::Rejection;
 use relupd_core::state::release::ReleaseId;
 use relupd_otp::relup::comparisons::{ComparisonError, Comparisons};
 use relupd_release::ApplicationName;
+use relupd_release::function::ChangedCode;
 use relupd_release::info::{self, ReleaseError, ReleaseInfo};
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry};
 use relupd_release::rel::Application;
@@ -193,12 +194,12 @@ impl NodeReleases {
         Ok(false)
     }
 
-    pub(crate) async fn changed_modules(
+    pub(crate) async fn changed_code(
         &self,
         from: &ReleaseId,
         to: &ReleaseId,
-    ) -> Result<BTreeSet<String>, RequestError> {
-        self.compare(from, to, |pair, read| changed_modules(pair, read)).await
+    ) -> Result<ChangedCode, RequestError> {
+        self.compare(from, to, |pair, read| changed_code(pair, read)).await
     }
 
     async fn compare<T: Send + 'static>(

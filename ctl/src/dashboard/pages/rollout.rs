@@ -118,6 +118,8 @@ impl Progress {
             notes.extend(failed.map(|check| format!("{}: {}", check.name, check.reason)));
             notes
                 .extend(node.observed.iter().map(|observed| format!("{} {}", node.node_name, observed.text)));
+            notes
+                .extend(node.exercise.iter().map(|exercise| format!("{} {}", node.node_name, exercise.text)));
             if summary.ended_at.is_some() {
                 notes.extend(node.warnings.iter().map(|warning| warning.text.clone()));
             }

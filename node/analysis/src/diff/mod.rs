@@ -2,6 +2,7 @@
 //! means for a running VM is up to [`rules`](crate::rules).
 
 pub(crate) mod applications;
+pub(crate) mod code;
 pub(crate) mod configuration;
 pub(crate) mod files;
 pub(crate) mod kind;

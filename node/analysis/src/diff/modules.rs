@@ -2,9 +2,8 @@
 
 use crate::beam::{self, Bodies, Interface, Noise, is_for_the_compiler};
 use crate::libraries::LIBRARIES;
-use crate::releases::{Program, Programs, ReadEntry, Release, analyze, have_same_content};
+use crate::releases::{Program, Programs, have_same_content};
 use relupd_release::function::FunctionId;
-use relupd_release::info::ReleaseError;
 use relupd_release::{ApplicationName, Digest};
 use std::collections::BTreeSet;
 
@@ -27,17 +26,6 @@ pub(crate) struct ChangedModule<'a> {
     pub(crate) unknown_chunk: Option<&'a str>,
     /// Whether the module belongs to a fetched dependency that has kept its version, and so its source.
     has_same_source: bool,
-}
-
-/// The names of the modules that were added or removed, or that behave differently.
-pub fn changed_modules(
-    releases: [Release<'_>; 2],
-    read: ReadEntry<'_>,
-) -> Result<BTreeSet<String>, ReleaseError> {
-    analyze(releases, read, |programs| {
-        let edited = compare(programs).into_iter().filter(|module| !module.is_rebuilt());
-        edited.map(|module| module.name.to_owned()).collect()
-    })
 }
 
 pub(crate) fn compare(programs: Programs<'_>) -> Vec<ChangedModule<'_>> {

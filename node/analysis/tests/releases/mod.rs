@@ -2,8 +2,9 @@
 
 #![allow(dead_code, reason = "each test program uses only a part of this module")]
 
-use relupd_analysis::{Appups, BuildInfo, Changes, DerivedRelup, Release};
+use relupd_analysis::{Appups, BuildInfo, Changes, DerivedRelup, ReadEntry, Release, changed_code};
 use relupd_release::Digest;
+use relupd_release::function::ChangedCode;
 use relupd_release::info::ReleaseError;
 use relupd_release::manifest::{EntryKind, Manifest, ManifestEntry, Mode};
 use std::collections::BTreeMap;
@@ -84,6 +85,14 @@ impl Shop {
     }
 
     pub(crate) fn derive(&self) -> Result<DerivedRelup, ReleaseError> {
+        self.compare(|releases, read| DerivedRelup::between(releases, &Appups::default(), read))
+    }
+
+    pub(crate) fn changed_code(&self) -> ChangedCode {
+        self.compare(|releases, read| changed_code(releases, read)).unwrap()
+    }
+
+    fn compare<T>(&self, work: impl FnOnce([Release<'_>; 2], ReadEntry<'_>) -> T) -> T {
         let mut versions = self.versions.clone();
         versions[0].extend(self.files_of_release("1"));
         versions[1].extend(self.files_of_release("2"));
@@ -100,7 +109,7 @@ impl Shop {
         let dependencies = self.libraries.iter().map(|(name, _)| (*name).to_owned()).collect();
         let build = BuildInfo { dependencies, ..BuildInfo::default() };
         let releases = manifests.each_ref().map(|manifest| Release { manifest, build: &build });
-        DerivedRelup::between(releases, &Appups::default(), &mut read)
+        work(releases, &mut read)
     }
 
     /// The changes of the upgrade.

@@ -1,5 +1,6 @@
 //! What a node is doing with an app, which decides what its samples mean.
 
+use crate::format::Format;
 use crate::ids::{AppName, NodeId, ReleaseVersion, RolloutId};
 use crate::spec::{AppSpec, DriverKind, GateAction, Gates, Signal};
 use crate::state::ClusterState;
@@ -50,6 +51,19 @@ impl Activity {
         Self::Exposed(Arc::new(Subject::new(rollout.id, releases, &rollout.spec)), part)
     }
 
+    /// What the node does, and with which release.
+    #[must_use]
+    pub fn summary(&self) -> (&'static str, Option<&ReleaseVersion>) {
+        match self {
+            Self::Unknown => ("unknown", None),
+            Self::Running(_) | Self::Exposed(..) => ("running", self.settled_version()),
+            Self::Changing(version) => ("changing", Some(version)),
+            Self::Trial(subject) => {
+                (if subject.is_hot { "hot trial" } else { "trial" }, Some(&subject.to.version))
+            }
+        }
+    }
+
     /// The release that runs, unless it is unknown, changing or on trial.
     pub(super) fn settled_version(&self) -> Option<&ReleaseVersion> {
         match self {
@@ -73,7 +87,13 @@ pub struct Subject {
     pub is_hot: bool,
     /// Whether `to` has run before `from`. It is then judged only by whether it takes the site down.
     pub goes_back: bool,
+    /// Whether this is the app's first installation. `from` is then the same as `to`, and crashes are only reported.
+    pub is_first: bool,
+    /// Whether the cluster can store all that a judgement has to say.
+    pub has_format_16: bool,
     pub bake: Duration,
+    /// Whether enough evidence ends the bake of a hot upgrade.
+    pub may_end_early: bool,
     /// The longer of the canary's bake and the other nodes'.
     pub longest_bake: Duration,
     /// How much longer the bake may wait to see whether a problem lasts, without running into the deadline.
@@ -95,7 +115,10 @@ impl Subject {
             has_vm: spec.driver == DriverKind::Erlang,
             is_hot: true,
             goes_back: false,
+            is_first: false,
+            has_format_16: spec.format() >= Format::OF_0_7,
             bake: spec.upgrade.bake,
+            may_end_early: spec.bake_may_end_early(),
             longest_bake: spec.upgrade.longest_bake(),
             longest_wait: spec.upgrade.progress_deadline / 2,
             interval: spec.health.interval,
@@ -112,7 +135,7 @@ impl Subject {
             action => (signal, action),
         };
         let actions = [Signal::ServerErrors, Signal::Latency].map(action).into();
-        Self { gates: Gates { actions, ..Gates::default() }, goes_back: true, ..self }
+        Self { gates: Gates { actions, ..Gates::default() }, goes_back: true, may_end_early: false, ..self }
     }
 }
 

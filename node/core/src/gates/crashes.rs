@@ -1,11 +1,12 @@
-//! Finds the crashes that the previous release did not produce, and that repeat too often to be chance.
+//! Finds the crashes that the previous release did not produce, or only rarely, and that repeat too often to be chance.
 
-use super::history::{Baseline, History, SHORTEST_BASELINE};
-use super::sample::Rates;
-use super::signature::{Cause, Signature};
+use super::reference::Reference;
+use super::signature::{Cause, Signature, Source};
 use super::statistics::chance;
+use super::surges::{Surge, surge};
 use super::trial::{AT_THE_LOAD, BRIEF_OUTAGE, Occurrences, Trial, meanwhile};
 use crate::state::rollout::finding::{Caveat, NewCrash};
+use relupd_release::function::FunctionId;
 use std::cmp::Reverse;
 use std::time::Duration;
 
@@ -32,82 +33,12 @@ const LARGE_BURST: u64 = 32;
 /// The bake waits this long to see whether a crash outlasts a brief outage.
 const WAITS_FOR: Duration = BRIEF_OUTAGE.saturating_add(Duration::from_secs(2));
 
-/// The previous release, on this node and on its peers.
-pub(super) struct Reference<'r> {
-    baselines: Vec<&'r Baseline>,
-    pub(super) totals: Rates,
-    history: &'r History,
-    /// Crashes in requests were invisible then, and are visible now.
-    saw_less: bool,
-}
-
-impl<'r> Reference<'r> {
-    pub(super) fn new(history: &'r History, trial: &'r Trial) -> Self {
-        let own = history.baseline_of(&trial.subject.from.version);
-        let baselines: Vec<_> =
-            own.into_iter().chain(trial.peers.values().map(|peer| &peer.baseline)).collect();
-        let totals = baselines.iter().fold(Rates::default(), |sum, one| sum.plus(&one.totals));
-        // A peer with an older daemon does not report missed crashes, but it runs the same release as this node.
-        let missed =
-            own.map_or_else(|| baselines.iter().any(|one| one.misses_crashes), |own| own.misses_crashes);
-        Self { baselines, totals, history, saw_less: missed && !trial.misses_crashes }
-    }
-
-    pub(super) fn is_usable(&self) -> bool {
-        self.totals.span >= SHORTEST_BASELINE
-    }
-
-    /// Sums the baselines, without the time since this crash began during the rollout, which cannot show that it is new.
-    pub(super) fn totals_before(&self, signature: &Signature) -> Rates {
-        self.baselines.iter().fold(Rates::default(), |sum, one| sum.plus(one.totals_before(signature)))
-    }
-
-    pub(super) fn can_rule_out(&self, signature: &Signature) -> bool {
-        self.totals_before(signature).span >= SHORTEST_BASELINE
-    }
-
-    pub(super) fn count(&self, signature: &Signature) -> u64 {
-        self.baselines
-            .iter()
-            .filter_map(|one| one.crashes.get(signature))
-            .fold(0, |sum, count| sum.saturating_add(*count))
-    }
-
-    fn signatures(&self) -> impl Iterator<Item = &'r Signature> {
-        self.baselines.iter().flat_map(|one| one.crashes.keys())
-    }
-
-    /// Whether an earlier release had this crash, on this node or on a peer.
-    pub(super) fn had(&self, trial: &Trial, signature: &Signature) -> bool {
-        self.history.had(signature) || trial.peers.values().any(|peer| peer.earlier.contains(signature))
-    }
-
-    /// Estimates how many crashes the baseline missed: about as many as its rare ones. Each is another chance to be wrong.
-    pub(super) fn unseen_crashes(&self) -> f64 {
-        1.0 + self.signatures().filter(|signature| self.count(signature) == 1).count() as f64
-    }
-
-    /// The count of the most frequent crash in changed code that has not recurred, and that has this one's type or
-    /// function. After a refactoring, it may only look different.
-    fn vanished(&self, trial: &Trial, new: &Signature) -> u64 {
-        let place = |signature: &Signature| match &trial.changed_modules {
-            Some(changed) => signature.frame_in(changed).cloned(),
-            None => signature.frames.first().cloned(),
-        };
-        let is_alike = |old: &&Signature| {
-            let is_related = old.kind == new.kind || place(old) == place(new);
-            // The old code still ran for the first moments of the trial.
-            let is_gone =
-                trial.crashes.get(old).is_none_or(|seen| seen.last_by <= trial.loaded_at + AT_THE_LOAD);
-            place(old).is_some() && is_related && old.cause == new.cause && is_gone
-        };
-        self.signatures().filter(is_alike).map(|old| self.count(old)).max().unwrap_or(0)
-    }
-}
-
 /// A crash that the gate reports, and what it means for the bake.
 pub(super) struct Judged {
     pub(super) crash: NewCrash,
+    pub(super) source: Source,
+    /// It does not fail the node, whatever its gate says.
+    pub(super) is_excused: bool,
     /// A longer bake may show whether it is chance.
     pub(super) is_undecided: bool,
     /// It fails the node unless it stops within a few seconds.
@@ -118,7 +49,8 @@ pub(super) struct Judged {
 /// A crash that a refactoring has only renamed does not spread.
 pub(super) fn count_spreading(trial: &Trial, reference: &Reference<'_>) -> u64 {
     let spreads = |signature: &Signature| {
-        let is_new = signature.cause == Cause::Code && reference.count(signature) == 0;
+        let is_new =
+            signature.cause == Cause::Code && signature.source.is_logged() && reference.count(signature) == 0;
         is_new && reference.can_rule_out(signature) && trial.has_begun_on_a_peer(signature)
     };
     trial.crashes.iter().filter(|(signature, _)| spreads(signature)).map(|(_, seen)| seen.count).sum()
@@ -129,7 +61,9 @@ pub(super) fn new_crashes(trial: &Trial, reference: &Reference<'_>) -> Vec<Judge
     let candidates = trial.crashes.iter().filter(|(signature, _)| signature.cause != Cause::Shutdown);
     let mut found: Vec<_> =
         candidates.filter_map(|(signature, seen)| judge(trial, reference, signature, seen)).collect();
-    found.sort_by_key(|Judged { crash, .. }| (crash.caveat, Reverse(crash.is_changed), Reverse(crash.count)));
+    found.sort_by_key(|Judged { crash, is_excused, .. }| {
+        (*is_excused, crash.caveat, Reverse(crash.is_changed), Reverse(crash.count))
+    });
     found
 }
 
@@ -140,8 +74,57 @@ fn judge(
     signature: &Signature,
     seen: &Occurrences,
 ) -> Option<Judged> {
-    let changed = trial.changed_modules.as_ref().and_then(|changed| signature.frame_in(changed));
-    let is_changed = changed.is_some();
+    let as_new = judge_as_new(trial, reference, signature, seen);
+    let is_known =
+        |judged: &Judged| matches!(judged.crash.caveat, Some(Caveat::SeenBefore | Caveat::Renamed));
+    if as_new.as_ref().is_none_or(is_known) {
+        judge_as_known(trial, reference, signature, seen).or(as_new)
+    } else {
+        as_new
+    }
+}
+
+fn judge_as_known(
+    trial: &Trial,
+    reference: &Reference<'_>,
+    signature: &Signature,
+    seen: &Occurrences,
+) -> Option<Judged> {
+    if seen.weight() < SUSPICIOUS.0 || reference.saw_less || !reference.can_rule_out(signature) {
+        return None;
+    }
+    let known =
+        if reference.knows(trial, signature) { signature } else { reference.vanished(trial, signature)? };
+    let Surge { count, within, usual, caveat } = surge(trial, reference, known, seen)?;
+    let caveat = caveat.or_else(|| may_be_an_outage(trial, signature, seen).then_some(Caveat::Outage));
+    let crash = NewCrash {
+        count,
+        within,
+        long_lived: None,
+        peers: Vec::new(),
+        ..described(trial, signature, seen, caveat)
+    };
+    let crash = match trial.subject.has_format_16 {
+        true => NewCrash { usual: Some(usual), ..crash },
+        false => NewCrash { caveat: Some(Caveat::SeenBefore), ..crash },
+    };
+    let is_undecided = caveat == Some(Caveat::TooRare);
+    Some(Judged {
+        crash,
+        source: signature.source,
+        is_excused: caveat.is_some(),
+        is_undecided,
+        is_pending: false,
+    })
+}
+
+fn judge_as_new(
+    trial: &Trial,
+    reference: &Reference<'_>,
+    signature: &Signature,
+    seen: &Occurrences,
+) -> Option<Judged> {
+    let is_changed = changed_frame(trial, signature).is_some();
     let before = reference.count(signature);
     // Most signatures are known, and this runs for each of them after every sample.
     if before > 0 && seen.long_lived == 0 {
@@ -170,18 +153,39 @@ fn judge(
             Repetition::Plausible => return None,
         }
     };
-    let crash = NewCrash {
+    let is_undecided = caveat == Some(Caveat::TooRare) && seen.weight() >= SUSPICIOUS.0;
+    let crash = described(trial, signature, seen, caveat);
+    Some(Judged { crash, source: signature.source, is_excused: caveat.is_some(), is_undecided, is_pending })
+}
+
+/// The crashes that repeat in an app's first installation, the most frequent first. Nothing shows whether they are new.
+pub(super) fn repeated_crashes(trial: &Trial) -> Vec<NewCrash> {
+    let repeated = (trial.crashes.iter())
+        .filter(|(signature, seen)| signature.cause != Cause::Shutdown && seen.weight() >= SUSPICIOUS.0);
+    let mut found = Vec::from_iter(
+        repeated.map(|(signature, seen)| described(trial, signature, seen, Some(Caveat::NoBaseline))),
+    );
+    found.sort_by_key(|crash| Reverse(crash.count));
+    found
+}
+
+fn changed_frame<'s>(trial: &Trial, signature: &'s Signature) -> Option<&'s FunctionId> {
+    signature.frame_in(&trial.changed.as_ref()?.modules)
+}
+
+fn described(trial: &Trial, signature: &Signature, seen: &Occurrences, caveat: Option<Caveat>) -> NewCrash {
+    let changed = changed_frame(trial, signature);
+    NewCrash {
         signature: changed
             .map_or_else(|| signature.to_string(), |frame| format!("{} in {frame}", signature.kind)),
-        is_changed,
+        is_changed: changed.is_some(),
         count: seen.count,
         long_lived: Some(seen.long_lived).filter(|count| *count > 0),
         within: trial.rates.span.saturating_sub(seen.first_at).max(Duration::from_secs(1)),
         peers: trial.peers_without(signature),
         caveat,
-    };
-    let is_undecided = caveat == Some(Caveat::TooRare) && seen.weight() >= SUSPICIOUS.0;
-    Some(Judged { crash, is_undecided, is_pending })
+        usual: None,
+    }
 }
 
 /// Whether many processes crashed that had run well until then. Each is evidence of its own, and none will crash again,
@@ -193,12 +197,12 @@ fn is_burst(
     seen: &Occurrences,
     is_changed: bool,
 ) -> bool {
-    if seen.long_lived == 0 && seen.outside_requests < LARGE_BURST {
+    if !signature.source.is_logged() || (seen.long_lived == 0 && seen.outside_requests < LARGE_BURST) {
         return false;
     }
     let (is_at_the_load, before) = (is_at_the_load(trial, seen), reference.count(signature));
     let (least, _) = if is_changed { IN_CHANGED_CODE } else { ELSEWHERE };
-    let expected = match before.max(reference.vanished(trial, signature)) {
+    let expected = match before.max(count_vanished(trial, reference, signature)) {
         0 => 0.0,
         count => count as f64 * trial.rates.relative_to(&reference.totals),
     };
@@ -217,6 +221,10 @@ fn is_burst(
         is_many && (is_changed || seen.long_lived >= LARGE_BURST) && 2 * seen.count <= 3 * seen.long_lived
     };
     is_blamed && signature.cause == Cause::Code && seen.client.is_none()
+}
+
+fn count_vanished(trial: &Trial, reference: &Reference<'_>, signature: &Signature) -> u64 {
+    reference.vanished(trial, signature).map_or(0, |old| reference.count(old))
 }
 
 fn is_at_the_load(trial: &Trial, seen: &Occurrences) -> bool {
@@ -245,7 +253,7 @@ fn repetition(
     let unseen = reference.unseen_crashes();
     let by_chance = chance(seen.weight(), 0, ratio);
     let is_significant = clears(bar, seen.weight(), by_chance * unseen);
-    let vanished = reference.vanished(trial, signature);
+    let vanished = count_vanished(trial, reference, signature);
     let may_be_renamed =
         vanished > 0 && chance(seen.count, vanished, MORE_THAN_RENAMED * ratio) * unseen > bar.1;
     Repetition::Excused(if !reference.can_rule_out(signature) || reference.saw_less {
@@ -258,13 +266,27 @@ fn repetition(
         Caveat::SeenBefore
     } else if seen.client.is_some() {
         Caveat::OneClient
-    } else if signature.cause == Cause::Outage && !is_only_here(trial, signature, seen) {
+    } else if may_be_an_outage(trial, signature, seen) {
         Caveat::Outage
     } else if is_significant {
         return Repetition::Significant;
     } else {
         Caveat::TooRare
     })
+}
+
+/// Whether a dependency that is down explains the crash.
+fn may_be_an_outage(trial: &Trial, signature: &Signature, seen: &Occurrences) -> bool {
+    signature.cause == Cause::Outage
+        && match signature.source {
+            // Other nodes may not run this queue, and the job is retried.
+            Source::Job => true,
+            // Nothing in the response points to a dependency, and no other node could show that one is down.
+            Source::Response if trial.peers.is_empty() => false,
+            Source::OlderCollector | Source::Process | Source::Response => {
+                !is_only_here(trial, signature, seen)
+            }
+        }
 }
 
 /// Whether untouched nodes served enough requests without this crash during the same period. Only that can rule out an
@@ -277,9 +299,10 @@ fn is_only_here(trial: &Trial, signature: &Signature, seen: &Occurrences) -> boo
     let (here, elsewhere) =
         (trial.rates.since(&mark.here), meanwhile(trial.untouched()).since(&mark.elsewhere));
     let weight = seen.weight() - mark.weight;
-    let by_chance = chance(weight, 0, here.relative_to(&elsewhere));
+    let on_peers = trial.untouched().map(|peer| peer.count_meanwhile(signature)).sum();
+    let by_chance = chance(weight, on_peers, here.relative_to(&elsewhere));
     // Without telemetry, all that is known is that they run.
-    let is_busy = elsewhere.requests > 0 || (trial.sees_requests == Some(false) && !elsewhere.span.is_zero());
+    let is_busy = elsewhere.visits() > 0 || (trial.sees_requests == Some(false) && !elsewhere.span.is_zero());
     here.span >= OUTAGE_SPREADS && is_busy && clears(ELSEWHERE, weight, by_chance)
 }
 

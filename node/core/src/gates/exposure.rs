@@ -2,10 +2,11 @@
 //! become part of the previous release's baseline, where they would excuse the same crash in the new release.
 
 use super::activity::Subject;
-use super::crashes::{IN_CHANGED_CODE, LEAST_IN_CHANGED_CODE, Reference, SUSPICIOUS, clears};
+use super::crashes::{IN_CHANGED_CODE, LEAST_IN_CHANGED_CODE, SUSPICIOUS, clears};
 use super::history::History;
+use super::reference::Reference;
 use super::sample::Sample;
-use super::signature::{Cause, Signature};
+use super::signature::{Cause, Signature, Source};
 use super::statistics::chance;
 use super::trial::{BRIEF_OUTAGE, Occurrences, Trial};
 use crate::state::rollout::finding::{Caveat, NewCrash};
@@ -35,7 +36,7 @@ impl Exposure {
         let baseline = history.baseline_of(&self.evidence.subject.from.version);
         let mut known = sample.clone();
         let new = known.signatures.extract_if(.., |crashes| {
-            baseline.is_none_or(|baseline| !baseline.crashes.contains_key(&crashes.signature))
+            baseline.is_none_or(|baseline| baseline.count(&crashes.signature) == 0)
         });
         self.evidence.add(&Sample { signatures: new.collect(), ..sample.clone() });
         known
@@ -65,7 +66,7 @@ impl Exposure {
     ) -> Option<NewCrash> {
         let evidence = &self.evidence;
         // A process that exists once in the cluster may have moved here, together with its crashes.
-        let is_known = reference.count(signature) > 0 || reference.had(evidence, signature);
+        let is_known = reference.knows(evidence, signature);
         let is_rare = seen.weight() < SUSPICIOUS.0 && seen.long_lived == 0;
         if is_known || is_rare || signature.cause == Cause::Shutdown {
             return None;
@@ -75,6 +76,9 @@ impl Exposure {
         let repeats = clears(IN_CHANGED_CODE, seen.weight(), by_chance * reference.unseen_crashes());
         let caveat = if signature.cause == Cause::Outage {
             Some(Caveat::Outage)
+        } else if signature.source == Source::Job {
+            // This happens whenever a release adds a worker, and halting would not help: the retry needs an upgraded node.
+            Some(if evidence.subject.has_format_16 { Caveat::Retried } else { Caveat::Outage })
         } else if seen.client.is_some() {
             Some(Caveat::OneClient)
         } else if seen.long_lived >= LEAST_IN_CHANGED_CODE {
@@ -94,6 +98,7 @@ impl Exposure {
             within: evidence.rates.span.saturating_sub(seen.first_at).max(Duration::from_secs(1)),
             peers: Vec::new(),
             caveat,
+            usual: None,
         })
     }
 

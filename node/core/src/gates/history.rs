@@ -1,16 +1,15 @@
 //! What a node remembers of an app's signals across samples, VMs and restarts of its daemon.
 
+use super::peaks::Peaks;
 use super::sample::{Rates, Sample};
-use super::signature::Signature;
+use super::signature::{Signature, entry};
 use super::watch::Watch;
 use crate::ids::ReleaseVersion;
 use jiff::{SignedDuration, Timestamp};
+use relupd_release::function::FunctionId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-
-/// The limit for each table of signatures.
-const SIGNATURES: usize = 256;
 
 pub(super) const SHORTEST_BASELINE: Duration = Duration::from_secs(10);
 
@@ -29,6 +28,11 @@ pub struct History {
     /// When counts were last lost.
     #[serde(default)]
     gap_at: Option<Timestamp>,
+    #[serde(default)]
+    pub(super) peaks: Peaks,
+    /// The functions that the running release has changed, and that have not run on this node yet.
+    #[serde(default)]
+    pub(super) unrun: BTreeSet<FunctionId>,
 }
 
 /// All that one release did on one node, outside of trials that were rolled back.
@@ -40,6 +44,9 @@ pub(super) struct Baseline {
     /// The collector could not see crashes in requests.
     #[serde(default)]
     pub(super) misses_crashes: bool,
+    /// The collector follows jobs, events and responses.
+    #[serde(default)]
+    pub(super) sees_jobs: bool,
     /// The crashes that have begun during the current rollout, which `crashes` lacks, each with the totals before it.
     #[serde(default)]
     pub(super) during_rollout: BTreeMap<Signature, Rates>,
@@ -64,6 +71,8 @@ pub struct PeerBaseline {
     /// The crashes that only its earlier releases had.
     #[serde(default)]
     pub(super) earlier: BTreeSet<Signature>,
+    #[serde(default)]
+    pub(super) peaks: Peaks,
     /// Whether it still runs that release, and has just sampled it.
     pub(super) is_current: bool,
 }
@@ -75,9 +84,22 @@ impl Baseline {
             totals: Rates::default(),
             crashes: BTreeMap::new(),
             misses_crashes: false,
+            sees_jobs: false,
             during_rollout: BTreeMap::new(),
             marks: Default::default(),
         }
+    }
+
+    /// Records what the collector can see. If a restart has brought one that sees more, the baseline starts over.
+    pub(super) fn follow_collector(&mut self, misses_crashes: bool, sees_jobs: bool) {
+        if (self.misses_crashes && !misses_crashes) || (!self.sees_jobs && sees_jobs) {
+            *self = Self::new(self.version.clone());
+        }
+        (self.misses_crashes, self.sees_jobs) = (misses_crashes, sees_jobs);
+    }
+
+    pub(super) fn count(&self, signature: &Signature) -> u64 {
+        signature.matches_in(&self.crashes).fold(0, |sum, count| sum.saturating_add(*count))
     }
 
     pub(super) fn add<'a>(&mut self, rates: &Rates, crashes: impl Iterator<Item = (&'a Signature, u64)>) {
@@ -104,7 +126,12 @@ impl Baseline {
 
     /// The time and the requests that show how rare this crash was before the rollout.
     pub(super) fn totals_before(&self, signature: &Signature) -> &Rates {
-        self.during_rollout.get(signature).unwrap_or(&self.totals)
+        signature.matches_in(&self.during_rollout).next().unwrap_or(&self.totals)
+    }
+
+    /// Whether this crash has begun during the current rollout.
+    pub(super) fn has_begun(&self, signature: &Signature) -> bool {
+        signature.matches_in(&self.during_rollout).next().is_some()
     }
 
     pub(super) fn recent(&self) -> Rates {
@@ -137,7 +164,20 @@ impl History {
 
     /// Whether a release that was not rolled back had this crash, however long ago.
     pub(super) fn had(&self, signature: &Signature) -> bool {
-        self.known.get(signature).is_some_and(|known| known.settled_in.is_some())
+        signature.matches_in(&self.known).any(|known| known.settled_in.is_some())
+    }
+
+    /// A watch that begins now.
+    pub(super) fn new_watch(&self) -> Watch {
+        Watch::new(self.baseline.as_ref().is_none_or(|baseline| baseline.sees_jobs))
+    }
+
+    /// The watch, with its time started over.
+    pub(super) fn prolonged_watch(&mut self) -> &mut Watch {
+        let new = self.new_watch();
+        let watch = self.watch.get_or_insert(new);
+        watch.prolong();
+        watch
     }
 
     pub(super) fn for_peer(&self, is_current: bool) -> Option<PeerBaseline> {
@@ -145,7 +185,7 @@ impl History {
         let is_earlier =
             |signature: &&Signature| self.had(signature) && !baseline.crashes.contains_key(signature);
         let earlier = self.known.keys().filter(is_earlier).cloned().collect();
-        Some(PeerBaseline { baseline, earlier, is_current })
+        Some(PeerBaseline { baseline, earlier, peaks: self.peaks.clone(), is_current })
     }
 
     /// Whether recent crashes may be missing, because the collector exited.
@@ -167,9 +207,16 @@ impl History {
         encode(self)
     }
 
+    /// A history from before 0.7.0 has no peaks. At worst, all occurrences of a crash came within a minute.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        ciborium::from_reader(bytes).ok()
+        let mut history: Self = ciborium::from_reader(bytes).ok()?;
+        if history.peaks == Peaks::default() {
+            for (signature, known) in history.known.iter().filter(|(_, known)| known.settled_in.is_some()) {
+                history.peaks.raise(signature, known.count, known.last.0);
+            }
+        }
+        Some(history)
     }
 }
 
@@ -183,22 +230,6 @@ impl PeerBaseline {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         ciborium::from_reader(bytes).ok()
     }
-}
-
-/// The entry for a signature. If the table is full, a new one replaces the entry of the lowest `rank`.
-pub(super) fn entry<'t, V, R: Ord>(
-    table: &'t mut BTreeMap<Signature, V>,
-    signature: &Signature,
-    new: impl FnOnce() -> V,
-    rank: impl Fn(&V) -> R,
-) -> &'t mut V {
-    if table.len() >= SIGNATURES
-        && !table.contains_key(signature)
-        && let Some(lowest) = table.iter().min_by_key(|(_, value)| rank(value)).map(|(key, _)| key.clone())
-    {
-        table.remove(&lowest);
-    }
-    table.entry(signature.clone()).or_insert_with(new)
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {

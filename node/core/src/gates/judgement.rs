@@ -1,14 +1,17 @@
 //! Applies an app's gates to the evidence about a trial.
 
-use super::crashes::{Judged, Reference, count_spreading, new_crashes};
+use super::crashes::{Judged, count_spreading, new_crashes, repeated_crashes};
+use super::evidence::Evidence;
 use super::history::{Baseline, History};
 use super::outages::suspected;
 use super::rates::{FEWEST_REQUESTS, worse};
+use super::reference::Reference;
 use super::sample::{HANG, Rates};
+use super::signature::Source;
 use super::trial::Trial;
 use crate::ids::RolloutId;
 use crate::spec::{GateAction, Signal};
-use crate::state::rollout::finding::{Finding, Observed, Outage, QueryResult, Requests};
+use crate::state::rollout::finding::{Exercise, Finding, Observed, Outage, QueryResult, Requests, Tally};
 use std::time::Duration;
 
 /// The most new crashes to list. One bug often has several signatures, and the state keeps the warnings of every node.
@@ -31,6 +34,9 @@ pub struct Judgement {
     pub is_pending: bool,
     /// What all this is based on. `None` for an app without a VM.
     pub observed: Option<Observed>,
+    pub evidence: Evidence,
+    /// Which changed functions have run, if that is known.
+    pub exercise: Option<Exercise>,
 }
 
 impl Judgement {
@@ -44,7 +50,13 @@ impl Judgement {
             is_undecided: false,
             is_pending: false,
             observed: None,
+            evidence: Evidence::Lacking,
+            exercise: trial.exercise().filter(|_| trial.subject.has_format_16),
         };
+        if trial.subject.is_first {
+            judgement.add_first_crashes(trial);
+            return judgement;
+        }
         if trial.subject.has_vm {
             if trial.subject.goes_back {
                 judgement.add_outage(trial, traffic_before(trial, history), 0);
@@ -55,13 +67,24 @@ impl Judgement {
             let awaits_load = trial.sees_requests.is_none() && age < FIRST_JUDGEMENT_WITHIN;
             judgement.is_pending |= awaits_load;
             judgement.is_pending &= age < trial.subject.bake + trial.subject.longest_wait;
-            judgement.observed = Some(observed(trial));
         }
         if !trial.subject.goes_back {
             judgement.add_requests(trial);
         }
         judgement.add_queries(trial);
+        if trial.subject.may_end_early && judgement.failure.is_none() && judgement.warnings.is_empty() {
+            judgement.evidence = Evidence::of(trial, &Reference::new(history, trial));
+        }
+        judgement.observed = trial.subject.has_vm.then(|| observed(trial, judgement.evidence));
         judgement
+    }
+
+    /// A first installation has nothing to go back to, so its crashes only warn.
+    fn add_first_crashes(&mut self, trial: &Trial) {
+        if trial.subject.gates.action(Signal::Crashes) != GateAction::Ignore {
+            self.warnings
+                .extend(repeated_crashes(trial).into_iter().take(LISTED_CRASHES).map(Finding::NewCrash));
+        }
     }
 
     fn add(&mut self, action: GateAction, finding: Finding) {
@@ -87,11 +110,13 @@ impl Judgement {
                 Finding::NoCollector { reason: "the collector exited, and was restarted".to_owned() },
             );
         }
-        let action = gates.action(Signal::Crashes);
-        for (index, Judged { crash, is_undecided, is_pending }) in
-            new_crashes(trial, &reference).into_iter().enumerate()
-        {
-            let is_excused = action == GateAction::Fail && crash.caveat.is_some();
+        for (index, judged) in new_crashes(trial, &reference).into_iter().enumerate() {
+            let Judged { crash, source, is_excused, is_undecided, is_pending } = judged;
+            let action = match source {
+                Source::Response => gates.action_in_outage(Signal::ServerErrors, true),
+                Source::OlderCollector | Source::Process | Source::Job => gates.action(Signal::Crashes),
+            };
+            let is_excused = is_excused && action == GateAction::Fail;
             self.is_undecided |= is_excused && is_undecided;
             self.is_pending |= is_excused && is_pending;
             if index < LISTED_CRASHES {
@@ -115,8 +140,8 @@ impl Judgement {
     fn add_outage(&mut self, trial: &Trial, before: Rates, new_crashes: u64) -> Option<Signal> {
         let rate = suspected(trial, before, new_crashes)?;
         let (signal, gates) = (rate.signal, &trial.subject.gates);
-        let is_by_crashes =
-            signal == Signal::ServerErrors && 2 * trial.crash_count > trial.rates.server_errors;
+        let outside_jobs = trial.crash_count.saturating_sub(trial.rates.failed_jobs);
+        let is_by_crashes = signal == Signal::ServerErrors && 2 * outside_jobs > trial.rates.server_errors;
         let action = gates.action_in_outage(signal, is_by_crashes);
         if rate.outage == Some(Outage::Confirmed) {
             self.add(action, Finding::Rate(rate));
@@ -133,7 +158,7 @@ impl Judgement {
 
     /// Applies `min_requests`, and warns of missing telemetry. Requests that cannot be counted never hold up a bake.
     fn add_requests(&mut self, trial: &Trial) {
-        let (gates, served) = (&trial.subject.gates, trial.rates.requests);
+        let (gates, served) = (&trial.subject.gates, trial.rates.work());
         let wanted = gates.min_requests;
         let can_fail = [Signal::ServerErrors, Signal::Latency]
             .map(|signal| gates.action(signal))
@@ -178,15 +203,21 @@ fn traffic_before(trial: &Trial, history: &History) -> Rates {
     recent.unwrap_or_else(|| Reference::new(history, trial).totals)
 }
 
-/// Sums up the trial's requests and crashes. Counts with a gap are unknown, because they would look better than they were.
-fn observed(trial: &Trial) -> Observed {
+/// Sums up the trial's work and crashes. Counts with a gap are unknown, because they would look better than they were.
+fn observed(trial: &Trial, evidence: Evidence) -> Observed {
     let (span, health_checks) = (trial.rates.span.saturating_sub(trial.loaded_at), trial.rates.health_checks);
-    let is_complete = trial.sees_requests.is_some() && trial.lost.is_none() && !trial.has_gap;
+    let is_complete = trial.is_complete();
     let requests = Requests { count: trial.rates.received(), failed: trial.rates.with_5xx(), health_checks };
     // Requests count from the end of the installation, and a verdict can come at that very moment.
     let is_counted = trial.sees_requests == Some(true) && !span.is_zero();
+    let tally = |count, failed| {
+        (is_complete && count > 0 && trial.subject.has_format_16).then_some(Tally { count, failed })
+    };
     Observed {
         span,
+        events: tally(trial.rates.events, trial.rates.failed_events),
+        jobs: tally(trial.rates.jobs, trial.rates.failed_jobs),
+        is_conclusive: evidence == Evidence::Enough,
         requests: if is_complete && is_counted { Some(requests) } else { None },
         crashes: if is_complete && !trial.misses_crashes { Some(trial.crash_count) } else { None },
     }

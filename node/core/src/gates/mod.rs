@@ -8,20 +8,24 @@
 
 mod activity;
 mod crashes;
+mod evidence;
 mod exposure;
 mod history;
 mod judgement;
 mod monitor;
 mod narrowing;
 mod outages;
+mod peaks;
 mod prometheus;
 mod rates;
+mod reference;
 mod rejoin;
 mod sample;
 mod selectors;
 mod signature;
 mod stability;
 mod statistics;
+mod surges;
 #[cfg(test)]
 mod tests;
 mod trial;
@@ -29,6 +33,7 @@ mod watch;
 
 pub use activity::{Activity, Part, Subject, peers_to_ask};
 pub use crashes::LEAST_IN_CHANGED_CODE;
+pub use evidence::Evidence;
 pub use history::{History, Known, PeerBaseline};
 pub(crate) use judgement::FIRST_JUDGEMENT_WITHIN;
 pub use judgement::Judgement;
@@ -37,6 +42,6 @@ pub use narrowing::Narrowed;
 pub use prometheus::evaluate;
 pub use rejoin::{Rejoin, RejoinWatch};
 pub use sample::{Crashes, LATENCY_BUCKETS, ProxyTotals, Rates, Sample};
-pub use signature::{Cause, Signature};
+pub use signature::{Cause, Signature, Source};
 pub use stability::Stability;
 pub use watch::LateCrash;

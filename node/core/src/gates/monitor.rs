@@ -8,12 +8,13 @@ use super::judgement::Judgement;
 use super::outages::shows_outage;
 use super::sample::{ProxyTotals, Rates, Sample};
 use super::trial::Trial;
-use super::watch::{LateCrash, Watch};
+use super::watch::LateCrash;
 use crate::clock::Monotonic;
 use crate::ids::ReleaseVersion;
 use crate::state::rollout::finding::{Finding, QueryResult};
 use crate::state::rollout::harm::Harm;
 use jiff::Timestamp;
+use relupd_release::function::{ChangedCode, FunctionId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -25,8 +26,9 @@ const SAMPLE_OTHERWISE: Duration = Duration::from_secs(10);
 const ASK_IN_BAKE: Duration = Duration::from_secs(2);
 const ASK_AFTERWARDS: Duration = Duration::from_secs(30);
 
-/// Each change of the warnings is an entry in the cluster's log.
+/// Each change of the warnings, or of the functions that have run, is an entry in the cluster's log.
 const WARNINGS_LAST: Duration = Duration::from_secs(1);
+const CHECK_FUNCTIONS_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub struct Monitor {
@@ -44,6 +46,8 @@ pub struct Monitor {
     exposure: Option<Exposure>,
     began: Monotonic,
     asked_at: Option<Monotonic>,
+    /// When the VM was last asked which functions have run.
+    checked_at: Option<Monotonic>,
     /// The peers have responded since the last sample.
     has_asked: bool,
     published: Option<(Judgement, Monotonic)>,
@@ -110,9 +114,10 @@ impl Monitor {
             Activity::Trial(_) => self.activity.settled_version().is_some(),
             Activity::Unknown | Activity::Running(_) | Activity::Exposed(..) => false,
         };
-        // Every crash of a first release is new.
-        if is_change && self.history.baseline.is_some() {
-            self.history.watch = Some(Watch::default());
+        // A node that joins an app cannot tell which of its crashes are new.
+        let is_first = matches!(&next, Activity::Trial(subject) if subject.is_first);
+        if (is_change && self.history.baseline.is_some()) || is_first {
+            self.history.watch = Some(self.history.new_watch());
         }
         match &next {
             Activity::Running(version) => {
@@ -148,7 +153,7 @@ impl Monitor {
             baseline.end_rollout();
         }
         if self.exposure.take().is_some_and(|exposure| !exposure.evidence.crashes.is_empty()) {
-            self.history.watch.get_or_insert_default().prolong();
+            self.history.prolonged_watch();
         }
     }
 
@@ -159,12 +164,14 @@ impl Monitor {
         let kept = self.trial.take().filter(|trial| trial.subject.to.version == *version && !is_rolled_back);
         if self.history.baseline_of(version).is_none() {
             self.history.baseline = Some(Baseline::new(version.clone()));
+            self.history.unrun.clear();
             self.since_outage = Rates::default();
         }
         let Some(trial) = kept else { return };
+        self.history.unrun.extend(trial.unrun.into_iter().flatten());
         trial.crashes.keys().for_each(|signature| self.history.settle(signature, version));
         if let Some(baseline) = &mut self.history.baseline {
-            baseline.misses_crashes |= trial.misses_crashes;
+            baseline.follow_collector(trial.misses_crashes, trial.sees_jobs);
             baseline.add(&trial.rates, trial.crashes.iter().map(|(signature, seen)| (signature, seen.count)));
         }
         if let Some(watch) = &mut self.history.watch {
@@ -221,6 +228,7 @@ impl Monitor {
         self.watch(sample, at);
         self.history.note(sample, version, at);
         sample.signatures.iter().for_each(|crashes| self.history.settle(&crashes.signature, version));
+        self.history.peaks.add(sample, at);
         self.since_outage = if shows_outage(&sample.rates) {
             Rates::default()
         } else {
@@ -228,11 +236,7 @@ impl Monitor {
         };
         let crashes = sample.signatures.iter().map(|crashes| (&crashes.signature, crashes.count));
         if let Some(baseline) = &mut self.history.baseline {
-            // A restart has brought a collector that sees more.
-            if baseline.misses_crashes && !sample.misses_crashes {
-                *baseline = Baseline::new(version.clone());
-            }
-            baseline.misses_crashes = sample.misses_crashes;
+            baseline.follow_collector(sample.misses_crashes, sample.sees_jobs);
             baseline.add(&sample.rates, crashes);
         }
     }
@@ -258,7 +262,9 @@ impl Monitor {
         let is_first = self.trial.as_ref().is_some_and(|trial| trial.sees_requests.is_none());
         // The old code ran for most of the first sample, and a migration or another node may have broken it.
         if is_first && let Some(exposure) = self.exposure.as_ref() {
-            sample.signatures.retain(|crashes| !exposure.evidence.crashes.contains_key(&crashes.signature));
+            sample
+                .signatures
+                .retain(|crashes| crashes.signature.matches_in(&exposure.evidence.crashes).next().is_none());
         }
         self.watch(&sample, at);
         if let Some(trial) = &mut self.trial {
@@ -281,9 +287,37 @@ impl Monitor {
         self.history.watch = Some(watch);
     }
 
-    pub fn set_changed_modules(&mut self, modules: BTreeSet<String>) {
+    pub fn set_changed_code(&mut self, changed: ChangedCode) {
         if let Some(trial) = &mut self.trial {
-            trial.changed_modules = Some(modules);
+            trial.changed = Some(changed);
+        }
+    }
+
+    /// The changed functions that have not been seen to run, if the VM should be asked about them before the next sample.
+    pub fn functions_to_check(&mut self, now: Monotonic) -> Option<BTreeSet<FunctionId>> {
+        let functions = match (&self.activity, &self.trial) {
+            (Activity::Trial(subject), Some(trial)) if !subject.goes_back => {
+                trial.unrun.as_ref().or(trial.changed.as_ref().map(|changed| &changed.functions))?
+            }
+            (Activity::Running(_) | Activity::Exposed(..), _) => &self.history.unrun,
+            _ => return None,
+        };
+        if functions.is_empty() || self.checked_at.is_some_and(|at| now.since(at) < CHECK_FUNCTIONS_EVERY) {
+            return None;
+        }
+        self.checked_at = Some(now);
+        Some(functions.clone())
+    }
+
+    /// Takes those of [`Self::functions_to_check`] that have still not run.
+    pub fn record_unrun(&mut self, unrun: BTreeSet<FunctionId>, at: Timestamp) {
+        if let (Activity::Trial(_), Some(trial)) = (&self.activity, &mut self.trial) {
+            trial.unrun = Some(unrun);
+            return;
+        }
+        let ran = Vec::from_iter(self.history.unrun.extract_if(.., |function| !unrun.contains(function)));
+        if !ran.is_empty() {
+            self.history.prolonged_watch().add_first_runs(ran.into_iter(), at);
         }
     }
 
@@ -298,7 +332,7 @@ impl Monitor {
         trial.queries.insert(check.to_owned(), (result, beyond));
     }
 
-    /// The new crashes that have repeated within an hour after the last change, the most frequent first.
+    /// The new crashes that have followed the last change or the first run of its code, the most frequent first.
     #[must_use]
     pub fn late_crashes(&self) -> Vec<LateCrash> {
         match (&self.activity, &self.history.watch) {
@@ -330,7 +364,10 @@ impl Monitor {
         let pause = if is_baking || has_outage { ASK_IN_BAKE } else { ASK_AFTERWARDS };
         let is_due = self.asked_at.is_none_or(|at| now.since(at) >= pause);
         let would_fail = || self.evaluate(now).is_some_and(|judgement| judgement.failure.is_some());
-        subject.has_vm && !self.has_failed() && (is_due || (!self.has_asked && would_fail()))
+        subject.has_vm
+            && !subject.is_first
+            && !self.has_failed()
+            && (is_due || (!self.has_asked && would_fail()))
     }
 
     /// Takes the responses of the peers, by name.

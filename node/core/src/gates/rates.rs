@@ -22,7 +22,7 @@ const SHORTEST: Duration = Duration::from_secs(5);
 pub(super) const FEWEST_REQUESTS: u64 = 20;
 
 /// Requests faster than 2^6 ms are never slow: a busy scheduler delays them that much.
-const FASTEST_SLOW: usize = 6;
+pub(super) const FASTEST_SLOW: usize = 6;
 
 /// Memory must grow by this many bytes, and by this share of what is in use.
 const LEAST_GROWTH: u64 = 32_000_000;

@@ -12,7 +12,7 @@ pub(super) const HANG: Duration = Duration::from_secs(4);
 const HANG_EXPONENT: usize = 12;
 
 /// What happened in a VM since the previous sample, and its size now.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
     pub rates: Rates,
     pub signatures: Vec<Crashes>,
@@ -30,9 +30,11 @@ pub struct Sample {
     pub follows_gap: bool,
     /// The collector cannot see crashes in requests.
     pub misses_crashes: bool,
+    /// The collector follows jobs, events and responses, as it does since 0.7.0.
+    pub sees_jobs: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Crashes {
     pub signature: Signature,
     pub count: u64,
@@ -68,6 +70,16 @@ pub struct Rates {
     #[serde(default)]
     pub failed_checks: u64,
     pub server_errors: u64,
+    /// Events of LiveViews and messages to channels, and those of them that raised an exception.
+    #[serde(default)]
+    pub events: u64,
+    #[serde(default)]
+    pub failed_events: u64,
+    /// Jobs that succeeded or crashed, and those of them that crashed.
+    #[serde(default)]
+    pub jobs: u64,
+    #[serde(default)]
+    pub failed_jobs: u64,
     /// Bucket N has the requests that took less than 2^N ms, and the last one all slower ones.
     pub latencies: [u64; LATENCY_BUCKETS],
     /// In bytes.
@@ -101,6 +113,10 @@ impl Rates {
             health_checks: with(self.health_checks, other.health_checks),
             failed_checks: with(self.failed_checks, other.failed_checks),
             server_errors: with(self.server_errors, other.server_errors),
+            events: with(self.events, other.events),
+            failed_events: with(self.failed_events, other.failed_events),
+            jobs: with(self.jobs, other.jobs),
+            failed_jobs: with(self.failed_jobs, other.failed_jobs),
             latencies: std::array::from_fn(|bucket| with(self.latencies[bucket], other.latencies[bucket])),
             ..self
         }
@@ -139,10 +155,30 @@ impl Rates {
         self.started.saturating_sub(self.health_checks).saturating_sub(self.answered())
     }
 
-    /// How many times as many events this period would have as `other`, at equal rates. Some events come with time and
-    /// others with requests, so this is the larger of the two ratios.
+    /// The requests and events.
+    pub(super) const fn visits(&self) -> u64 {
+        self.requests.saturating_add(self.events)
+    }
+
+    /// The requests, events and jobs.
+    pub(super) const fn work(&self) -> u64 {
+        self.visits().saturating_add(self.jobs)
+    }
+
+    pub(super) const fn succeeded_jobs(&self) -> u64 {
+        self.jobs.saturating_sub(self.failed_jobs)
+    }
+
+    /// The work that has succeeded, without health checks.
+    pub(super) fn succeeded(&self) -> u64 {
+        let events = self.events.saturating_sub(self.failed_events);
+        self.answered().saturating_add(events).saturating_add(self.succeeded_jobs())
+    }
+
+    /// How many times as many errors this period would have as `other`, at equal rates. Some come with time and others
+    /// with work, so this is the larger of the two ratios.
     pub(super) fn relative_to(&self, other: &Self) -> f64 {
         let by_time = self.span.as_secs_f64() / other.span.as_secs_f64();
-        by_time.max(self.requests as f64 / other.requests.max(1) as f64)
+        by_time.max(self.work() as f64 / other.work().max(1) as f64)
     }
 }

@@ -2,11 +2,14 @@
 
 use relupd_release::function::{FunctionId, source_name};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Enough to get through a library to its caller. More would split one crash by the ways of reaching it.
+/// More would split one crash by the ways of reaching it.
 const FRAMES: usize = 4;
+
+/// The limit for each table of signatures.
+const SIGNATURES: usize = 256;
 
 /// The exceptions that Elixir raises for Erlang's error reasons. A VM reports one or the other, depending on who catches
 /// the error.
@@ -26,13 +29,42 @@ const ELIXIR_NAMES: [(&str, &str); 13] = [
     ("with_clause", "WithClauseError"),
 ];
 
-/// The exception's type and the top frames, without line numbers or arguments.
+/// The exception's type, the top frames and the app's own function, without line numbers or arguments.
+///
+/// The order of the fields keeps the signatures that may match each other together in a table.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Signature {
     pub kind: String,
     /// Innermost first.
     pub frames: Vec<FunctionId>,
     pub cause: Cause,
+    #[serde(default)]
+    pub source: Source,
+    /// The innermost frame in the app's own code, or else the handler that a library had called.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<FunctionId>,
+}
+
+/// Where the collector has found a crash.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Source {
+    /// As `Process`, by a collector from before 0.7.0, which knows no origins.
+    #[default]
+    OlderCollector,
+    /// In a process or a request.
+    Process,
+    /// In a job whose queue has caught the exception.
+    Job,
+    /// A handler has responded with an error that is not logged as a crash, such as the status 500.
+    Response,
+}
+
+impl Source {
+    /// Whether every collector sees such crashes. The others take the telemetry events that are followed since 0.7.0.
+    pub(super) const fn is_logged(self) -> bool {
+        matches!(self, Self::OlderCollector | Self::Process)
+    }
 }
 
 /// What a crash's reason suggests.
@@ -54,12 +86,42 @@ impl Signature {
         frames.truncate(FRAMES);
         let is_elixir = frames.iter().any(|frame| source_name(&frame.module) != frame.module);
         let renamed = ELIXIR_NAMES.iter().find(|(reason, _)| is_elixir && *reason == kind);
-        Self { kind: renamed.map_or(source_name(kind), |(_, name)| name).to_owned(), frames, cause }
+        let kind = renamed.map_or(source_name(kind), |(_, name)| name).to_owned();
+        Self { kind, frames, cause, source: Source::OlderCollector, origin: None }
+    }
+
+    #[must_use]
+    pub fn with_origin(self, source: Source, origin: Option<FunctionId>) -> Self {
+        Self { source, origin: origin.map(enclosing), ..self }
+    }
+
+    /// The frames, followed by the origin unless it is one of them.
+    pub fn functions(&self) -> impl Iterator<Item = &FunctionId> {
+        self.frames.iter().chain(self.origin.iter().filter(|origin| !self.frames.contains(origin)))
+    }
+
+    /// Whether the two may be the same crash. One from an older collector matches any origin.
+    pub(super) fn matches(&self, other: &Self) -> bool {
+        let sources = [self.source, other.source];
+        let lacks_origin =
+            sources.contains(&Source::OlderCollector) && sources.iter().all(|one| one.is_logged());
+        self == other || (lacks_origin && self.has_same_stack(other))
+    }
+
+    fn has_same_stack(&self, other: &Self) -> bool {
+        self.kind == other.kind && self.cause == other.cause && self.frames == other.frames
+    }
+
+    /// The entries for the signatures that match this one.
+    pub(super) fn matches_in<'t, V>(&self, table: &'t BTreeMap<Self, V>) -> impl Iterator<Item = &'t V> {
+        let first = self.clone().with_origin(Source::OlderCollector, None);
+        let alike = table.range(first..).take_while(|(other, _)| self.has_same_stack(other));
+        alike.filter(|(other, _)| self.matches(other)).map(|(_, value)| value)
     }
 
     /// Its innermost frame in one of these modules.
     pub(super) fn frame_in(&self, modules: &BTreeSet<String>) -> Option<&FunctionId> {
-        self.frames.iter().find(|frame| modules.contains(&frame.module))
+        self.functions().find(|frame| modules.contains(&frame.module))
     }
 }
 
@@ -67,8 +129,24 @@ impl Signature {
 impl fmt::Display for Signature {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.kind)?;
-        self.frames.first().map_or(Ok(()), |frame| write!(f, " in {frame}"))
+        self.origin.as_ref().or(self.frames.first()).map_or(Ok(()), |frame| write!(f, " in {frame}"))
     }
+}
+
+/// The entry for a signature. If the table is full, a new one replaces the entry of the lowest `rank`.
+pub(super) fn entry<'t, V, R: Ord>(
+    table: &'t mut BTreeMap<Signature, V>,
+    signature: &Signature,
+    new: impl FnOnce() -> V,
+    rank: impl Fn(&V) -> R,
+) -> &'t mut V {
+    if table.len() >= SIGNATURES
+        && !table.contains_key(signature)
+        && let Some(lowest) = table.iter().min_by_key(|(_, value)| rank(value)).map(|(key, _)| key.clone())
+    {
+        table.remove(&lowest);
+    }
+    table.entry(signature.clone()).or_insert_with(new)
 }
 
 /// The compiler numbers funs and comprehensions, as in `-render/1-fun-3-`, and any edit to the function renumbers them.

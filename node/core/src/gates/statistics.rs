@@ -1,4 +1,9 @@
-//! The one statistical test that all gates use.
+//! The statistical test by which all gates find a regression.
+
+/// What this many crashes within a second count for. They often have one trigger, so each doubling adds 1.
+pub(super) fn burst_weight(count: u64) -> u64 {
+    count.checked_ilog2().map_or(0, |log| u64::from(log) + 1)
+}
 
 /// An upper bound on the probability that chance alone puts `count` or more of `count + reference` events into a period
 /// that should have `ratio` times as many as the reference period.

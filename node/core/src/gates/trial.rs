@@ -1,11 +1,14 @@
 //! The evidence about one trial: its own samples, and what other nodes report about the previous release.
 
 use super::activity::Subject;
-use super::history::{Baseline, PeerBaseline, entry};
+use super::history::{Baseline, PeerBaseline};
+use super::peaks::{MINUTE, Peaks};
 use super::sample::{Rates, Sample};
-use super::signature::Signature;
-use crate::state::rollout::finding::QueryResult;
-use std::collections::{BTreeMap, BTreeSet};
+use super::signature::{Signature, entry};
+use super::statistics::burst_weight;
+use crate::state::rollout::finding::{Exercise, QueryResult};
+use relupd_release::function::{ChangedCode, FunctionId};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +29,9 @@ const MEMORY_STEP: Duration = Duration::from_secs(2);
 pub(super) struct Trial {
     pub(super) subject: Arc<Subject>,
     /// `None` if the releases have not been compared.
-    pub(super) changed_modules: Option<BTreeSet<String>>,
+    pub(super) changed: Option<ChangedCode>,
+    /// The changed functions that have not run. `None` unless the VM has told.
+    pub(super) unrun: Option<BTreeSet<FunctionId>>,
     pub(super) rates: Rates,
     /// The end of the first sample, which covers the installation or the boot.
     pub(super) loaded_at: Duration,
@@ -48,6 +53,7 @@ pub(super) struct Trial {
     /// Whether some events were lost.
     pub(super) has_gap: bool,
     pub(super) misses_crashes: bool,
+    pub(super) sees_jobs: bool,
     /// By node name.
     pub(super) peers: BTreeMap<String, Peer>,
     /// For each Prometheus check: the last result, and the number of consecutive ones beyond its thresholds.
@@ -74,9 +80,20 @@ pub(super) struct Occurrences {
     pub(super) client: Option<u64>,
     /// The state when the peers next responded after the first crash.
     pub(super) mark: Option<Mark>,
+    /// Oldest first. It ends with the last crash, not with the last sample.
+    pub(super) last_minute: VecDeque<Batch>,
     earlier_weight: u64,
     /// The start and size of the latest burst.
     burst: (Duration, u64),
+}
+
+/// The crashes with one signature in one sample.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Batch {
+    /// The end of the sample.
+    pub(super) by: Duration,
+    pub(super) count: u64,
+    pub(super) client: Option<u64>,
 }
 
 /// A period, up to now, in which most requests were not answered. Each `Rates` is the totals at some moment.
@@ -113,24 +130,26 @@ pub(super) struct Peer {
     pub(super) baseline: Baseline,
     /// The crashes that only its earlier releases had.
     pub(super) earlier: BTreeSet<Signature>,
+    pub(super) peaks: Peaks,
     pub(super) is_current: bool,
-    /// Its totals when it first responded.
-    start: Rates,
+    /// Its baseline when it first responded.
+    start: Baseline,
 }
 
 impl Occurrences {
     /// The count, with each burst counted by its number of doublings: 1 for one crash, 2 for two, 3 for four.
     pub(super) fn weight(&self) -> u64 {
-        self.earlier_weight + self.burst.1.checked_ilog2().map_or(0, |log| u64::from(log) + 1)
+        self.earlier_weight + burst_weight(self.burst.1)
     }
 }
 
 impl Trial {
     pub(super) fn new(subject: Arc<Subject>) -> Self {
-        let (changed_modules, rates, crashes, memory, peers, queries) = Default::default();
+        let (changed, unrun, rates, crashes, memory, peers, queries) = Default::default();
         Self {
             subject,
-            changed_modules,
+            changed,
+            unrun,
             rates,
             loaded_at: Duration::ZERO,
             sampled_from: Duration::ZERO,
@@ -144,6 +163,7 @@ impl Trial {
             lost: None,
             has_gap: false,
             misses_crashes: false,
+            sees_jobs: false,
             peers,
             queries,
         }
@@ -164,6 +184,7 @@ impl Trial {
         (self.sees_requests, self.lost) = (Some(sample.sees_requests), None);
         self.has_gap |= sample.follows_gap;
         self.misses_crashes |= sample.misses_crashes;
+        self.sees_jobs = sample.sees_jobs;
         let now = self.rates.span;
         for crashes in &sample.signatures {
             let new = || Occurrences {
@@ -187,6 +208,8 @@ impl Trial {
             }
             (known.last_by, known.lasted) = (now, first_at.saturating_sub(known.first_by));
             known.client = known.client.filter(|client| crashes.client == Some(*client));
+            known.last_minute.push_back(Batch { by: now, count: crashes.count, client: crashes.client });
+            while known.last_minute.pop_front_if(|oldest| now - oldest.by >= MINUTE).is_some() {}
         }
         let (memory, growth) = (&mut self.memory, self.rates.memory_growth);
         memory.latest = sample.memory;
@@ -215,16 +238,17 @@ impl Trial {
     /// A node that is missing from `responses` keeps its crashes, but says nothing about the present.
     pub(super) fn hear(&mut self, responses: Vec<(String, PeerBaseline)>) {
         self.peers.values_mut().for_each(|peer| peer.is_current = false);
-        for (name, PeerBaseline { baseline, earlier, is_current }) in responses {
+        for (name, PeerBaseline { baseline, earlier, peaks, is_current }) in responses {
             if baseline.version == self.subject.from.version {
-                let first = self.peers.get(&name).map(|peer| peer.start);
+                let first = self.peers.remove(&name).map(|peer| peer.start);
                 // Its daemon may have restarted, and lost part of its totals.
-                let start =
-                    first.filter(|start| start.span <= baseline.totals.span).unwrap_or(baseline.totals);
+                let start = first
+                    .filter(|start| start.totals.span <= baseline.totals.span)
+                    .unwrap_or_else(|| baseline.clone());
                 if let Some(outage) = &mut self.outage {
                     outage.peers.entry(name.clone()).or_insert(baseline.totals);
                 }
-                self.peers.insert(name, Peer { baseline, earlier, is_current, start });
+                self.peers.insert(name, Peer { baseline, earlier, peaks, is_current, start });
             }
         }
         let (here, elsewhere) = (self.rates, meanwhile(self.untouched()));
@@ -235,13 +259,30 @@ impl Trial {
 
     /// Whether this crash has begun during the rollout on a node that runs the previous release.
     pub(super) fn has_begun_on_a_peer(&self, signature: &Signature) -> bool {
-        self.peers.values().any(|peer| peer.baseline.during_rollout.contains_key(signature))
+        self.peers.values().any(|peer| peer.baseline.has_begun(signature))
+    }
+
+    /// The most of these known crashes per second that a peer has had with the previous release during this trial.
+    pub(super) fn highest_rate_on_a_peer(&self, signature: &Signature) -> f64 {
+        let rate = |peer: &Peer| {
+            peer.count_meanwhile(signature) as f64 / peer.meanwhile().span.max(BURST).as_secs_f64()
+        };
+        self.peers.values().map(rate).fold(0.0, f64::max)
+    }
+
+    /// Whether all that has happened in the VM was counted.
+    pub(super) const fn is_complete(&self) -> bool {
+        self.sees_requests.is_some() && self.lost.is_none() && !self.has_gap
+    }
+
+    /// `None` if no function has changed, or if the VM does not tell which have run.
+    pub(super) fn exercise(&self) -> Option<Exercise> {
+        Some(Exercise::new(self.changed.as_ref()?.functions.len(), self.unrun.as_ref()?))
     }
 
     /// The names of the nodes that have not had this crash during the rollout.
     pub(super) fn peers_without(&self, signature: &Signature) -> Vec<String> {
-        let without =
-            self.peers.iter().filter(|(_, peer)| !peer.baseline.during_rollout.contains_key(signature));
+        let without = self.peers.iter().filter(|(_, peer)| !peer.baseline.has_begun(signature));
         without.map(|(name, _)| name.clone()).collect()
     }
 
@@ -254,7 +295,11 @@ impl Trial {
 impl Peer {
     /// What it did with the previous release during this trial.
     pub(super) fn meanwhile(&self) -> Rates {
-        self.baseline.totals.since(&self.start)
+        self.baseline.totals.since(&self.start.totals)
+    }
+
+    pub(super) fn count_meanwhile(&self, signature: &Signature) -> u64 {
+        self.baseline.count(signature).saturating_sub(self.start.count(signature))
     }
 }
 

@@ -203,6 +203,12 @@ fn cut(mut text: String, bytes: usize) -> String {
 
 /// Unlike the list of events, a notification must make sense on its own.
 fn text(state: &ClusterState, event: &Event) -> String {
+    if let FactOrText::Fact(EventDetail::LateCrash { crash, .. }) = &event.what
+        && let Some(app) = event.app.as_ref().and_then(|name| state.apps.get(name))
+        && let Some(report) = app.recent_crashes(event.at).find(|report| report.crash == *crash)
+    {
+        return words::late_crash_note(state, app, report).line();
+    }
     let rollout = event.rollout.and_then(|id| state.rollout(id).ok());
     let Some(rollout) = rollout else { return words::event(event, state) };
     let outcome = match &rollout.phase {

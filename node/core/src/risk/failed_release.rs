@@ -189,6 +189,7 @@ mod tests {
 
     fn crashed() -> Rollout {
         let crash = NewCrash {
+            usual: None,
             signature: "KeyError in Shop.Cart.total/1".to_owned(),
             is_changed: true,
             count: 9,

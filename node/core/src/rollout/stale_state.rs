@@ -138,6 +138,7 @@ mod tests {
     #[test]
     fn a_misbehaving_app_suggests_stale_state_only_after_a_hot_upgrade() {
         let crash = gate(Finding::NewCrash(NewCrash {
+            usual: None,
             signature: "KeyError in Shop.Cart.total/1".to_owned(),
             is_changed: true,
             count: 200,

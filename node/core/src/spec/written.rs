@@ -4,7 +4,7 @@
 use super::app::{AppSpec, HealthPolicy};
 use super::derived::{Derived, DerivedKey};
 use super::distribution::DistributionMode;
-use super::gates::Gates;
+use super::gates::{GateAction, Gates, Signal};
 use super::parse::{SpecErrors, parse};
 use super::upgrade::{ExplicitRefusals, UpgradePolicy};
 use relupd_release::saved;
@@ -25,6 +25,18 @@ impl AppSpec {
     #[must_use]
     pub fn derives(&self, key: DerivedKey) -> bool {
         self.derived.as_ref().is_some_and(|derived| derived.keys.contains(&key))
+    }
+
+    /// Whether enough evidence ends the bake of a hot upgrade. Prometheus and the growth of memory need time instead.
+    #[must_use]
+    pub fn bake_may_end_early(&self) -> bool {
+        let needs_time = |gates: &Gates| {
+            gates.action(Signal::Memory) == GateAction::Fail
+                || gates.prometheus.iter().any(|check| check.action != GateAction::Ignore)
+        };
+        self.derives(DerivedKey::Bake)
+            && self.derives(DerivedKey::CanaryBake)
+            && !self.upgrade.gates.as_deref().is_some_and(needs_time)
     }
 
     /// Whether the spec's file is known to set this key, even if that is to turn something off.

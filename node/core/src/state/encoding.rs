@@ -21,6 +21,7 @@ impl Command {
             Self::Fenced { command, .. } => command.since(),
             Self::ApplyApp { spec } => spec.format(),
             Self::SavePlan { secrets, .. } if !secrets.is_empty() => Format::OF_0_7,
+            Self::ReportLateCrash { crash, .. } if crash.first_run_of.is_some() => Format::OF_0_7,
             Self::ChangeDomains { .. }
             | Self::SetRunsProxy { .. }
             | Self::SetGeneratedSecret { .. }

@@ -181,15 +181,17 @@ pub fn task_end(end: &TaskEnd) -> String {
     }
 }
 
-#[must_use]
-pub fn late_crash(app: &str, crash: &RepeatedCrash, of: Option<&Commit>, node: &str) -> String {
-    let RepeatedCrash { version, signature, count, since } = crash;
+pub(super) fn late_crash(app: &str, crash: &RepeatedCrash, of: Option<&Commit>, node: &str) -> String {
+    let RepeatedCrash { version, signature, count, since, first_run_of } = crash;
     let of = of.map(|of| format!(" ({})", commit(of))).unwrap_or_default();
     let since = match since {
         Some(rollout) => format!("rollout {rollout}"),
         None => format!("the deploy of {version}{of}"),
     };
-    escaped(&format!("app {app} has a new crash since {since}: {signature}, {count} times on {node}"))
+    let times = if *count == 1 { "once".to_owned() } else { format!("{count} times") };
+    let cause = first_run_of.as_ref().map(|function| format!(", when the changed {function} first ran"));
+    let cause = cause.unwrap_or_default();
+    escaped(&format!("app {app} has a new crash since {since}: {signature}, {times} on {node}{cause}"))
 }
 
 fn https(event: &HttpsEvent) -> String {

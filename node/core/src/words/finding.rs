@@ -44,7 +44,7 @@ pub fn crash_site(NewCrash { signature, is_changed, .. }: &NewCrash) -> String {
     format!("{signature}{}", if *is_changed { " (changed in this release)" } else { "" })
 }
 
-fn new_crash(NewCrash { count, long_lived, within, peers, caveat, .. }: &NewCrash) -> String {
+fn new_crash(NewCrash { count, long_lived, within, peers, caveat, usual, .. }: &NewCrash) -> String {
     let times = match (count, long_lived) {
         (_, Some(long_lived)) if long_lived > count => format!(
             "{count} {} in {}, ending {long_lived} long-lived processes as their supervisor gave up",
@@ -68,9 +68,13 @@ fn new_crash(NewCrash { count, long_lived, within, peers, caveat, .. }: &NewCras
         Some(Caveat::SeenBefore) => return format!("crash, {times}, which is not new"),
         Some(Caveat::OneClient) => ", all from one client",
         Some(Caveat::Outage) => ", possibly from an outage elsewhere",
-        Some(Caveat::NoBaseline) => return format!("crash, {times}, which may be new"),
+        Some(Caveat::NoBaseline) => return format!("crash, {times}, with no baseline to compare with"),
+        Some(Caveat::Retried) => ", in jobs that may need the new release",
     };
-    format!("new crash, {times} (0 before{elsewhere}){caveat}")
+    match usual {
+        Some(usual) => format!("known crash, {times} (at most {usual} a minute before){caveat}"),
+        None => format!("new crash, {times} (0 before{elsewhere}){caveat}"),
+    }
 }
 
 fn worse_rate(

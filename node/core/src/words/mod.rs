@@ -8,6 +8,7 @@ mod event;
 mod failure;
 mod finding;
 mod incident;
+mod late_crash;
 pub(crate) mod names;
 mod observed;
 mod peers;
@@ -19,10 +20,11 @@ mod stale_state;
 
 pub use controls::{is_display_control, without_colours};
 pub use derived::{AWAITING_RAISE, DerivedValue, WITHOUT_DATA, derived_changes, derived_values, task_mode};
-pub use event::{commit, event, late_crash, rotation_step, task_end};
+pub use event::{commit, event, rotation_step, task_end};
 pub use failure::{actor, failure, old_instance, seen, torn};
 pub use finding::{crash_site, finding};
-pub use observed::observed;
+pub use late_crash::late_crash_note;
+pub use observed::{exercise, observed};
 pub use peers::{Advice, RESTORE_INSTANCES, advice, harm, shortfall};
 pub use rejection::rejection;
 pub use rollout::{

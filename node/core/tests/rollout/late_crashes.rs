@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 fn crash(of: &str, signature: &str) -> RepeatedCrash {
-    RepeatedCrash { version: version(of), signature: signature.to_owned(), count: 3, since: None }
+    RepeatedCrash::new(version(of), signature, 3)
 }
 
 fn report(number: u64, of: &str, signature: &str) -> Command {
@@ -113,7 +113,7 @@ fn a_rollout_keeps_what_a_node_was_judged_by() {
     let mut world = World::settled(1, spec());
     let rollout = world.start("0.2.0");
     world.run(rollout);
-    let observed = Some(Observed { span: Duration::from_secs(30), requests: None, crashes: Some(2) });
+    let observed = Some(Observed { span: Duration::from_secs(30), crashes: Some(2), ..Observed::default() });
     world.apply(note(rollout, Notes { observed, ..Notes::default() })).unwrap();
     assert_eq!(world.rollout(rollout).nodes[&node(1)].notes.observed, observed);
 }

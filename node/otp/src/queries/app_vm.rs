@@ -8,7 +8,8 @@ use crate::launcher::managed::ADDRESS_FLAG;
 use crate::link::{FailureKind, Link, LinkError};
 use crate::settings::ErlangSettings;
 use crate::vm::VmClient;
-use crate::vm::answers::{as_name, named, or_default, parse_list};
+use crate::vm::answers::{as_function, as_name, named, or_default, parse_list};
+use crate::vm::inspection::functions;
 use jiff::Timestamp;
 use relupd_core::driver::DriverError;
 use relupd_core::gates::Sample;
@@ -20,8 +21,10 @@ use relupd_host::limits::memory;
 use relupd_host::service::job::Job;
 use relupd_host::service::{Service, ServiceState, process};
 use relupd_host::traffic::Traffic;
+use relupd_release::function::FunctionId;
 use relupd_release::terms::Term;
 use relupd_sys::failure::LogFailure as _;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -110,6 +113,13 @@ impl AppVm {
     /// What happened in the VM since the last sample, or why that is unknown.
     pub async fn sample(&self) -> Result<Sample, String> {
         collector::sample(&self.link).await
+    }
+
+    /// Those of these functions that have not run since their modules were loaded. `None` if the VM cannot tell.
+    pub async fn unrun_since_load(&self, all: &BTreeSet<FunctionId>) -> Result<Option<BTreeSet<FunctionId>>> {
+        let request = Term::Tuple(vec![Term::atom("unrun_since_load"), functions(all)]);
+        self.ask(request, TIMEOUT, |answer| Some(parse_list(answer, as_function).map(BTreeSet::from_iter)))
+            .await
     }
 
     /// Whether something in the VM listens on this port.

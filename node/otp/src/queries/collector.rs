@@ -1,9 +1,9 @@
 //! Takes samples from the collector in an app's VM (`relupd_collector`).
 
 use crate::link::{FailureKind, Link, LinkError};
-use crate::vm::answers::{atoms, or_default};
+use crate::vm::answers::{as_function, atoms, or_default};
 use relupd_analysis::platform_applications;
-use relupd_core::gates::{Cause, Crashes, Rates, Sample, Signature};
+use relupd_core::gates::{Cause, Crashes, Rates, Sample, Signature, Source};
 use relupd_release::function::FunctionId;
 use relupd_release::terms::Term;
 use std::time::Duration;
@@ -39,10 +39,12 @@ pub fn parse(answer: &Term, mask: impl Fn(&str) -> String) -> Option<Sample> {
     let number = |key| answer.get(key)?.as_u64();
     let signed = |key| i64::try_from(number(key)?).ok();
     let latencies = answer.get("latencies")?.as_tuple()?.iter().map(Term::as_u64);
-    // Older collectors report neither long-lived processes, nor started requests, nor health checks.
+    // Older collectors lack long-lived processes, origins, started requests, health checks, events and jobs.
     let long_lived = |index: usize| answer.get("long_lived")?.as_tuple()?.get(index)?.as_u64();
     let rows = answer.get("signatures")?.as_list()?.iter().enumerate();
-    let signatures = rows.map(|(index, row)| crashes(row, long_lived(index).unwrap_or(0), &mask));
+    let origin = |index: usize| answer.get("origins")?.as_tuple()?.get(index);
+    let signatures =
+        rows.map(|(index, row)| crashes(row, long_lived(index).unwrap_or(0), origin(index), &mask));
     Some(Sample {
         rates: Rates {
             span: Duration::from_millis(number("span_ms")?),
@@ -52,6 +54,10 @@ pub fn parse(answer: &Term, mask: impl Fn(&str) -> String) -> Option<Sample> {
             health_checks: or_default(answer, "health_checks", Term::as_u64)?,
             failed_checks: or_default(answer, "failed_checks", Term::as_u64)?,
             server_errors: number("server_errors")?,
+            events: or_default(answer, "events", Term::as_u64)?,
+            failed_events: or_default(answer, "failed_events", Term::as_u64)?,
+            jobs: or_default(answer, "jobs", Term::as_u64)?,
+            failed_jobs: or_default(answer, "failed_jobs", Term::as_u64)?,
             latencies: latencies.collect::<Option<Vec<_>>>()?.try_into().ok()?,
             memory_growth: signed("memory")? - signed("memory_before")?,
         },
@@ -64,6 +70,7 @@ pub fn parse(answer: &Term, mask: impl Fn(&str) -> String) -> Option<Sample> {
         sees_requests: flag(answer, "sees_requests"),
         follows_gap: flag(answer, "follows_gap"),
         misses_crashes: false,
+        sees_jobs: answer.get("jobs").is_some(),
     })
 }
 
@@ -71,13 +78,23 @@ fn flag(answer: &Term, key: &str) -> bool {
     answer.get(key).and_then(Term::as_atom) == Some("true")
 }
 
-fn crashes(row: &Term, long_lived: u64, mask: &impl Fn(&str) -> String) -> Option<Crashes> {
+fn crashes(
+    row: &Term,
+    long_lived: u64,
+    origin: Option<&Term>,
+    mask: &impl Fn(&str) -> String,
+) -> Option<Crashes> {
     let [kind, cause, frames, count, client] = row.as_tuple()? else { return None };
-    let frame = |frame: &Term| match frame.as_tuple()? {
-        [module, name, arity] => {
-            Some(FunctionId::new(&mask(module.as_atom()?), &mask(name.as_atom()?), arity.as_u64()?))
-        }
-        _ => None,
+    let frame = |frame: &Term| {
+        as_function(frame).map(|one| FunctionId::new(&mask(&one.module), &mask(&one.name), one.arity))
+    };
+    let (source, origin) = match origin.and_then(Term::as_tuple) {
+        Some([source, origin]) => match source.as_atom()? {
+            "job" => (Source::Job, frame(origin)),
+            "response" => (Source::Response, frame(origin)),
+            _ => (Source::Process, frame(origin)),
+        },
+        _ => (Source::OlderCollector, None),
     };
     let cause = match cause.as_atom()? {
         "outage" => Cause::Outage,
@@ -85,7 +102,7 @@ fn crashes(row: &Term, long_lived: u64, mask: &impl Fn(&str) -> String) -> Optio
         _ => Cause::Code,
     };
     let frames = frames.as_list()?.iter().map(frame).collect::<Option<Vec<_>>>()?;
-    let signature = Signature::new(&mask(kind.as_atom()?), cause, frames);
+    let signature = Signature::new(&mask(kind.as_atom()?), cause, frames).with_origin(source, origin);
     Some(Crashes { signature, count: count.as_u64()?, client: client.as_u64(), long_lived })
 }
 

@@ -2,6 +2,7 @@
 
 use relupd_core::driver::Measured;
 use relupd_core::ids::BootNonce;
+use relupd_release::function::FunctionId;
 use relupd_release::terms::Term;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -238,6 +239,11 @@ pub(crate) fn parse_list<T>(term: &Term, parse: impl Fn(&Term) -> Option<T>) -> 
 pub(crate) fn named<T>(term: &Term, parse: impl Fn(&Term) -> Option<T>) -> Option<(String, T)> {
     let [name, value] = term.as_tuple()? else { return None };
     as_name(name).zip(parse(value))
+}
+
+pub(crate) fn as_function(term: &Term) -> Option<FunctionId> {
+    let [module, name, arity] = term.as_tuple()? else { return None };
+    Some(FunctionId::new(module.as_atom()?, name.as_atom()?, arity.as_u64()?))
 }
 
 pub(crate) fn as_name(term: &Term) -> Option<String> {

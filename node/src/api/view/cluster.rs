@@ -1,6 +1,5 @@
 //! The cluster's status, with notes on fault tolerance and problems, and its operators and events.
 
-use super::gates::late_crash_note;
 use super::maintenance::maintenance;
 use super::node::{app, node};
 use super::notes::{app_notes, drain_notes, freeze_notes, stop_notes, webhook_notes};
@@ -162,7 +161,7 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState, tolerance: Message) -> V
     for app in state.apps.values() {
         notes.extend(super::instances::notes(state, input.observed, app));
         notes.extend(
-            app.recent_crashes(input.observed.wall).map(|report| late_crash_note(state, app, report)),
+            app.recent_crashes(input.observed.wall).map(|report| words::late_crash_note(state, app, report)),
         );
     }
     notes.extend(super::failover::notes(state, input.observed));

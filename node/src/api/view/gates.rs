@@ -2,11 +2,10 @@
 
 use super::{node_name, time};
 use jiff::Timestamp;
-use relupd_core::Message;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::App;
 use relupd_core::state::app::late_crash::CrashReport;
-use relupd_core::state::rollout::finding::{Finding, Measure, Observed};
+use relupd_core::state::rollout::finding::{Exercise, Finding, Measure, Observed};
 use relupd_core::state::rollout::{Failure, HaltReason, NodeProgress, Phase};
 use relupd_core::words;
 use relupd_proto::api::v1;
@@ -58,7 +57,17 @@ pub(super) fn observed(observed: &Observed) -> v1::Observed {
         failed_requests: observed.requests.map(|requests| requests.failed),
         health_checks: observed.requests.map(|requests| requests.health_checks),
         crashes: observed.crashes,
+        events: observed.events.map_or(0, |events| events.count),
+        failed_events: observed.events.map_or(0, |events| events.failed),
+        jobs: observed.jobs.map_or(0, |jobs| jobs.count),
+        failed_jobs: observed.jobs.map_or(0, |jobs| jobs.failed),
+        conclusive: observed.is_conclusive,
     }
+}
+
+pub(super) fn exercise(exercise: &Exercise) -> v1::Exercise {
+    let Exercise { changed, ran, not_run } = exercise.clone();
+    v1::Exercise { text: words::exercise(exercise), changed, ran, not_run }
 }
 
 pub(super) fn late_crashes(state: &ClusterState, app: &App, now: Timestamp) -> Vec<v1::LateCrash> {
@@ -67,37 +76,9 @@ pub(super) fn late_crashes(state: &ClusterState, app: &App, now: Timestamp) -> V
         count: report.crash.count,
         node_name: node_name(state, report.node),
         reported_at: Some(time(report.at)),
-        text: late_crash_note(state, app, report).line(),
+        text: words::late_crash_note(state, app, report).line(),
     };
     app.recent_crashes(now).map(shown).collect()
-}
-
-pub(super) fn late_crash_note(state: &ClusterState, app: &App, report: &CrashReport) -> Message {
-    let (name, commit) = (app.name(), app.current.as_ref().and_then(|current| state.commit_of(current)));
-    let text = words::late_crash(name.as_str(), &report.crash, commit, &node_name(state, report.node));
-    let note = Message::from(text).with_hint(format!("see `relupctl app errors {name}`"));
-    let can_roll_back = app.history.len() > 1 && app.rollout.is_none();
-    if report.crash.is_lost_connection() {
-        let note = note.with_hint(words::LOST_CONNECTION);
-        if can_roll_back && !report.in_outage && report.crash.since.is_none() {
-            note.with_hint(format!("if that is up, undo the deploy with `relupctl rollback {name}`"))
-        } else {
-            note
-        }
-    } else if report.crash.since.is_some() {
-        note.with_hint(format!(
-            "that rollout may have left a value that the running code cannot handle; if the crash continues, run \
-             `relupctl restart {name}`"
-        ))
-    } else if report.in_outage {
-        note.with_hint(
-            "it began when the whole site failed, well after the deploy, so the release is an unlikely cause",
-        )
-    } else if can_roll_back {
-        note.with_hint(format!("to undo the deploy, run `relupctl rollback {name}`"))
-    } else {
-        note
-    }
 }
 
 /// The finding that halted the rollout, if one did.
@@ -115,7 +96,7 @@ pub(crate) fn merged(mut errors: Vec<v1::AppError>) -> Vec<v1::AppError> {
     errors.sort_by_key(|error| instant(error.first_at));
     let mut all = BTreeMap::new();
     for error in errors {
-        match all.entry((error.kind.clone(), error.frames.clone())) {
+        match all.entry((error.kind.clone(), error.frames.clone(), error.origin.clone())) {
             Entry::Vacant(entry) => drop(entry.insert(error)),
             Entry::Occupied(entry) => {
                 let known = entry.into_mut();

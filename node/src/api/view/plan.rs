@@ -94,6 +94,7 @@ pub(crate) fn plan(
         max_in_flight: policy.map(|policy| policy.max_in_flight).unwrap_or_default(),
         bake: policy.and_then(|policy| policy.bake.try_into().ok()),
         canary_bake: policy.and_then(|policy| policy.canary_bake?.try_into().ok()),
+        bake_may_end_early: app.is_some_and(|app| app.spec.bake_may_end_early()),
         goal: settings::goal(plan).into(),
         settings: plan.to.settings.to_string(),
         leaving: node_names(state, &plan.leaving),

@@ -253,6 +253,7 @@ fn node(state: &ClusterState, rollout: &Rollout, planned: &PlanStep) -> v1::Node
         old_code: progress.map(|found| old_code_processes(found).to_vec()).unwrap_or_default(),
         warnings: progress.map(|found| gates::warnings(state, found)).unwrap_or_default(),
         observed: progress.and_then(|found| found.notes.observed.as_ref()).map(gates::observed),
+        exercise: progress.and_then(|found| found.notes.exercise.as_ref()).map(gates::exercise),
     }
 }
 

@@ -48,6 +48,11 @@ pub fn activity(input: &Input<'_>) -> Activity {
             }
             Activity::Trial(Arc::new(subject))
         }
+        (_, _, None) if input.app.current.is_none() && !order.is_decided() => {
+            let release = order.assignment.to.release();
+            let subject = Subject::new(id, [release.clone(), release], order.spec);
+            Activity::Trial(Arc::new(Subject { is_first: true, ..subject }))
+        }
         _ => Activity::Running(order.to().version.clone()),
     }
 }
@@ -131,6 +136,19 @@ pub(super) fn bake(input: &Input<'_>, order: &Ordered<'_>) -> Option<Duration> {
         }
         // Even without a bake, what happened at the load has to be judged.
         None if is_judged(input, order) && has_vm => Some(planned.max(FIRST_JUDGEMENT_WITHIN)),
-        Some(_) | None => Some(planned),
+        Some(judgement) => {
+            Some(shortest_bake(input, order, judgement).map_or(planned, |bake| bake.min(planned)))
+        }
+        None => Some(planned),
     }
+}
+
+/// The bake that the evidence allows, unless some node has a warning.
+fn shortest_bake(input: &Input<'_>, order: &Ordered<'_>, judgement: &Judgement) -> Option<Duration> {
+    let rollout = order.rollout?;
+    let others =
+        || rollout.nodes.iter().filter(|(node, _)| **node != input.node).map(|(_, progress)| progress);
+    let is_shown = others().any(|other| other.notes.observed.is_some_and(|observed| observed.is_conclusive));
+    let has_warning = others().any(|other| !other.notes.warnings.is_empty() || !other.harms.is_empty());
+    judgement.evidence.shortest_bake(rollout.acts_as_canary(input.node), is_shown).filter(|_| !has_warning)
 }

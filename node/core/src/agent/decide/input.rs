@@ -401,7 +401,12 @@ fn noted(input: &Input<'_>, observed: Option<Observed>) -> Option<Box<RolloutNot
             warnings.extend(rejoin.finding.clone());
         }
     }
+    let exercise = judgement.and_then(|judgement| judgement.exercise.as_ref());
     let notes = Notes {
+        exercise: exercise
+            .filter(|_| rollout.acts_as_canary(input.node))
+            .or(known.exercise.as_ref())
+            .cloned(),
         measured: measured.or(known.measured.as_ref()).cloned(),
         old_code: lingering.map(|lingering| lingering.processes.clone()).unwrap_or_default(),
         warnings,

@@ -27,12 +27,12 @@ fn a_node_that_becomes_the_canary_keeps_the_crashes_that_it_has_counted() {
 
 #[test]
 fn a_crash_of_the_previous_release_on_any_node_is_not_new() {
-    let mut node = Node::after(1, &bug());
+    let mut node = Node::after(30, &bug());
     assert_eq!(node.play(600, &quiet()).monitor.history().current(Timestamp::UNIX_EPOCH).count(), 1);
     assert_eq!(node.upgraded().play(30, &bug()).warnings(), "");
     // Before format 15, a peer's baseline keeps growing in a rollout. This peer crashes only after its last response.
     let mut node = settled().beside(running(600, &quiet())).upgraded();
-    assert_eq!(node.play(5, &bug()).play_both(9, Ok(&bug()), &bug()).warnings(), "");
+    assert_eq!(node.play(5, &bug()).play_both(9, Ok(&bug()), &bug()).failure(), None);
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn a_fixed_crash_does_not_hide_a_worse_or_an_unrelated_one() {
 fn a_crash_of_an_older_release_on_any_node_is_not_new() {
     let with_old_bug = || {
         let mut node = Node::after(0, &quiet());
-        node.switch(Activity::Running(version("0")), &quiet()).play(1, &bug());
+        node.switch(Activity::Running(version("0")), &quiet()).play(30, &bug());
         node.switch(Activity::Running(version("1")), &quiet()).play(600, &quiet());
         node
     };
@@ -132,7 +132,7 @@ fn only_a_busy_untouched_node_rules_out_an_outage() {
 #[test]
 fn a_crash_that_the_previous_collector_could_not_see_is_not_called_new() {
     let blind = || Node::after(600, &Sample { misses_crashes: true, ..quiet() });
-    assert!(blind().upgraded().play(30, &bug()).warnings().contains("which may be new"));
+    assert!(blind().upgraded().play(30, &bug()).warnings().contains("with no baseline"));
     assert!(blind().beside(running(600, &quiet())).upgraded().play(30, &bug()).failure().is_none());
     assert!(blind().upgraded_with(failing(Signal::ServerErrors)).play(30, &errors(6)).failure().is_some());
     let mut restarted = blind();

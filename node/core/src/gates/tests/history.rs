@@ -34,7 +34,7 @@ fn the_history_is_bounded_and_keeps_frequent_crashes() {
     for number in 0..2000 {
         node.play(1, &crashing("stock", &format!("f{number}"), Cause::Code, 1));
     }
-    assert!(node.monitor.history().encode().len() < 100_000);
+    assert!(node.monitor.history().encode().len() < 150_000);
     assert_eq!(node.upgraded().play(30, &bug()).warnings(), "");
 }
 

@@ -2,13 +2,19 @@
 
 mod bursts;
 mod crashes;
+mod evidence;
 mod history;
 mod judgement;
+mod origins;
 mod outages;
 mod peers;
 mod proxy;
+mod surges;
 
-use super::{Activity, Cause, Crashes, History, Judgement, Monitor, Rates, Sample, Signature, Subject};
+use super::{
+    Activity, Cause, Crashes, Evidence, History, Judgement, Monitor, Rates, Sample, Signature, Source,
+    Subject,
+};
 use crate::clock::Monotonic;
 use crate::ids::RolloutId;
 use crate::samples::{release, spec, version};
@@ -16,7 +22,8 @@ use crate::spec::{GateAction, Gates, PrometheusCheck, Signal, Threshold};
 use crate::state::rollout::finding::QueryResult;
 use crate::words;
 use jiff::Timestamp;
-use relupd_release::function::FunctionId;
+use relupd_release::function::{ChangedCode, FunctionId};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,6 +42,10 @@ fn crashing(module: &str, function: &str, cause: Cause, count: u64) -> Sample {
         crashes: count,
         ..quiet()
     }
+}
+
+fn changed_functions() -> BTreeSet<FunctionId> {
+    ["refund", "total"].map(|name| FunctionId::new("cart", name, 1)).into()
 }
 
 fn bug() -> Sample {
@@ -90,7 +101,10 @@ impl Node {
         let trial = Activity::Trial(Arc::new(subject));
         assert!(!self.monitor.samples_before(&trial));
         self.monitor.switch(trial, self.now);
-        self.monitor.set_changed_modules(["cart".to_owned()].into());
+        self.monitor.set_changed_code(ChangedCode {
+            modules: ["cart".to_owned()].into(),
+            functions: changed_functions(),
+        });
         self.monitor.record(Ok(load), Timestamp::UNIX_EPOCH);
         Self { judgement: None, ..self }
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 const MAX_SIGNATURE_BYTES: usize = 300;
 
-/// A crash that no earlier release had on a node, and that has repeated there.
+/// A crash that no earlier release had on a node, and that has repeated there or has come with new code's first run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepeatedCrash {
     pub version: ReleaseVersion,
@@ -17,6 +17,9 @@ pub struct RepeatedCrash {
     /// cluster sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<RolloutId>,
+    /// The changed function with whose first run on that node it began. Stored from format 16 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_run_of: Option<String>,
 }
 
 /// The first report of a signature. Later ones change nothing, so that a crashing app does not fill the log.
@@ -34,8 +37,12 @@ impl RepeatedCrash {
     /// Cuts a long signature.
     #[must_use]
     pub fn new(version: ReleaseVersion, signature: &str, count: u64) -> Self {
-        let signature = signature[..signature.floor_char_boundary(MAX_SIGNATURE_BYTES)].to_owned();
-        Self { version, signature, count, since: None }
+        Self { version, signature: cut(signature), count, since: None, first_run_of: None }
+    }
+
+    #[must_use]
+    pub fn with_first_run_of(self, function: Option<&str>) -> Self {
+        Self { first_run_of: function.map(cut), ..self }
     }
 
     /// A signature starts with the type of the error. Ecto, Mint, Redix and others end the names of theirs alike.
@@ -44,4 +51,8 @@ impl RepeatedCrash {
         let kind = self.signature.split(' ').next().unwrap_or_default();
         kind.ends_with("ConnectionError") || kind.ends_with("TransportError") || kind == "econnrefused"
     }
+}
+
+fn cut(text: &str) -> String {
+    text[..text.floor_char_boundary(MAX_SIGNATURE_BYTES)].to_owned()
 }

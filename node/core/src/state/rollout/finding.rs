@@ -1,7 +1,9 @@
 //! What the gates found on an upgraded node. This summary is all of its signals that the state holds.
 
 use crate::spec::gates::{Signal, Threshold};
+use relupd_release::function::FunctionId;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +60,7 @@ impl Finding {
     }
 }
 
-/// A crash that the previous release did not produce.
+/// A crash that the previous release did not produce, or far more rarely.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewCrash {
     /// For example, `KeyError in ShopWeb.CartLive.render/1`.
@@ -74,6 +76,10 @@ pub struct NewCrash {
     /// Why it does not fail the node, whatever its gate says.
     #[serde(rename = "doubt")]
     pub caveat: Option<Caveat>,
+    /// For a known crash: its count in its busiest minute before. Format 15 has [`Caveat::SeenBefore`] instead, even in a
+    /// failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usual: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -89,6 +95,8 @@ pub enum Caveat {
     /// It looks like the outage of a dependency, and no other node rules that out.
     Outage,
     NoBaseline,
+    /// It ended a job on a node that has not been upgraded. Stored from format 16 on.
+    Retried,
 }
 
 /// What the gates saw on a node until it passed its bake or failed.
@@ -99,6 +107,44 @@ pub struct Observed {
     pub requests: Option<Requests>,
     /// `None` if they cannot be seen.
     pub crashes: Option<u64>,
+    /// Events of LiveViews and messages to channels, if there were any. This and the rest are stored from format 16 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub events: Option<Tally>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub jobs: Option<Tally>,
+    /// Whether this was enough evidence to end a bake early.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_conclusive: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tally {
+    pub count: u64,
+    /// Those of `count` that crashed.
+    pub failed: u64,
+}
+
+/// How many of the functions that a release changes have run on a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exercise {
+    pub changed: u64,
+    pub ran: u64,
+    /// The first few of the others.
+    pub not_run: Vec<String>,
+}
+
+impl Exercise {
+    /// A new version of a library can change thousands.
+    const NAMED: usize = 5;
+
+    #[must_use]
+    pub fn new(changed: usize, unrun: &BTreeSet<FunctionId>) -> Self {
+        Self {
+            changed: changed as u64,
+            ran: changed.saturating_sub(unrun.len()) as u64,
+            not_run: unrun.iter().take(Self::NAMED).map(ToString::to_string).collect(),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -23,7 +23,7 @@ use crate::state::app::data::TaskMode;
 use crate::state::app::failing::Failing;
 use crate::state::app::shortfall::Shortfall;
 use crate::state::app::spec_trial::SpecRestored;
-use crate::state::rollout::finding::{Finding, Observed};
+use crate::state::rollout::finding::{Exercise, Finding, Observed};
 use crate::state::rollout::harm::{Harm, Symptom};
 use crate::state::rollout::task::TaskRun;
 use jiff::Timestamp;
@@ -304,7 +304,7 @@ pub struct NodeProgress {
     pub has_failed: bool,
 }
 
-/// Details from a node's agent, for display only. No decision depends on them.
+/// Details from a node's agent. No decision of the leader depends on them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notes {
     /// The upgrade's impact on the app's processes, if measured.
@@ -317,6 +317,9 @@ pub struct Notes {
     /// What the gates judged the node by.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed: Option<Observed>,
+    /// Which changed functions a canary has run so far. Stored from format 16 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exercise: Option<Exercise>,
 }
 
 /// A node's progress within a rollout. `generation` identifies the order that started the step.
@@ -434,6 +437,12 @@ impl Rollout {
             return policy.bake;
         }
         policy.canary_bake.unwrap_or(policy.bake)
+    }
+
+    /// Whether the node is one of those that try the release for the others. Without a canary, that is the first one.
+    #[must_use]
+    pub fn acts_as_canary(&self, node: NodeId) -> bool {
+        self.bakes_as_canary(node) || self.touched_newest_first().last() == Some(&node)
     }
 
     /// A canary whose app was failing or not installed does not show what the upgrade does to a working app. So the

@@ -2,14 +2,15 @@ use super::{BAKE, Case, ROLLOUT, at, healthy};
 use crate::agent::action::{Action, Attempt};
 use crate::agent::decide::{activity, decide};
 use crate::agent::ledger::TrialProgress;
-use crate::gates::{Activity, Judgement};
+use crate::gates::{Activity, Evidence, Judgement};
+use crate::ids::Generation;
 use crate::ids::RolloutId;
 use crate::samples::{boot, node, version};
 use crate::spec::{GateAction, Gates, Signal};
 use crate::state::app::Order;
-use crate::state::rollout::finding::{Finding, Observed};
+use crate::state::rollout::finding::{Exercise, Finding, Observed};
 use crate::state::rollout::purpose::Purpose;
-use crate::state::rollout::{Phase, Step};
+use crate::state::rollout::{Notes, Phase, Step};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ const QUIET: Judgement = Judgement {
     is_undecided: false,
     is_pending: false,
     observed: None,
+    evidence: Evidence::Lacking,
+    exercise: None,
 };
 
 fn baked() -> Case {
@@ -119,6 +122,43 @@ fn the_canary_and_the_other_nodes_each_have_their_own_bake() {
             matches!(activity(&case.input()), Activity::Trial(subject) if subject.bake.as_secs() == seconds)
         );
     }
+}
+
+/// The node has this evidence, and the other one has these notes.
+fn beside(is_canary: bool, seconds: u64, evidence: Evidence, notes: &Notes) -> String {
+    let mut case = with_canary_bake(is_canary, seconds, Judgement { evidence, ..QUIET });
+    let other = Arc::make_mut(case.rollout.nodes.get_mut(&node(1)).unwrap());
+    other.notes = notes.clone();
+    other.touched = (!is_canary).then_some(Generation(0));
+    case.name()
+}
+
+#[test]
+fn enough_evidence_ends_the_bake_of_the_canary_after_15_seconds() {
+    assert_eq!(beside(true, 14, Evidence::Enough, &Notes::default()), "wait for Bake");
+    assert_eq!(beside(true, 15, Evidence::Enough, &Notes::default()), "Healthy");
+    assert_eq!(beside(true, 29, Evidence::Clean, &Notes::default()), "wait for Bake");
+}
+
+#[test]
+fn the_evidence_of_the_canary_counts_for_the_other_nodes_unless_one_has_a_warning() {
+    let shown =
+        Notes { observed: Some(Observed { is_conclusive: true, ..Observed::default() }), ..Notes::default() };
+    let warned = Notes { warnings: vec![Finding::NoBaseline], ..shown.clone() };
+    assert_eq!(beside(false, 2, Evidence::Clean, &shown), "Healthy");
+    assert_eq!(beside(false, 1, Evidence::Clean, &shown), "wait for Bake");
+    assert_eq!(beside(false, 9, Evidence::Lacking, &shown), "wait for Bake");
+    assert_eq!(beside(false, 9, Evidence::Clean, &Notes::default()), "wait for Bake");
+    assert_eq!(beside(false, 9, Evidence::Enough, &warned), "wait for Bake");
+}
+
+#[test]
+fn only_a_canary_announces_which_functions_have_run() {
+    let exercise = Some(Exercise { changed: 1, ran: 1, not_run: Vec::new() });
+    let mut case = with_canary_bake(true, 1, Judgement { exercise: exercise.clone(), ..QUIET });
+    assert_eq!(case.name(), "announce");
+    case.note(Notes { exercise, ..Notes::default() });
+    assert_eq!(case.name(), "wait for Bake");
 }
 
 #[test]

@@ -42,8 +42,9 @@ impl ClusterState {
         name: &AppName,
         crash: &RepeatedCrash,
     ) -> Outcome {
-        let mut crash = RepeatedCrash::new(crash.version.clone(), &crash.signature, crash.count);
-        crash.since = self.rollout_since_deploy(name);
+        let mut crash = RepeatedCrash::new(crash.version.clone(), &crash.signature, crash.count)
+            .with_first_run_of(crash.first_run_of.as_deref());
+        crash.since = self.rollout_since_deploy(name).filter(|_| crash.first_run_of.is_none());
         if self.lacks_late_crash(node, name, &crash)
             && let Some(app) = self.apps.get_mut(name)
         {
