@@ -119,9 +119,9 @@ impl Signature {
         alike.filter(|(other, _)| self.matches(other)).map(|(_, value)| value)
     }
 
-    /// Its innermost frame in one of these modules.
+    /// Its origin or else its innermost frame, if that is in one of these modules.
     pub(super) fn frame_in(&self, modules: &BTreeSet<String>) -> Option<&FunctionId> {
-        self.functions().find(|frame| modules.contains(&frame.module))
+        self.origin.iter().chain(&self.frames).find(|frame| modules.contains(&frame.module))
     }
 }
 

@@ -13,6 +13,9 @@ use std::time::Duration;
 /// A crash has to be this many times as frequent as in its busiest minute.
 const FACTOR: f64 = 3.0;
 
+/// It also has to occur this many times as often as it did then. The end of that minute may have cut a burst in two.
+const TOTAL_FACTOR: u64 = 2;
+
 /// The least weight, and the greatest probability of chance. The first extends the bake, and the second fails the node.
 const SUSPICIOUS: (u64, f64) = (6, 0.01);
 const CONSTANT: (u64, f64) = (10, 1e-4);
@@ -49,15 +52,17 @@ pub(super) fn surge(
             && count as f64 >= FACTOR * usual as f64 * ratio
             && chance(weight, usual_weight, ratio) <= level
     };
-    if !exceeds(&batches, within, SUSPICIOUS) {
+    let count = count_of(&batches);
+    if count <= usual || !exceeds(&batches, within, SUSPICIOUS) {
         return None;
     }
-    let count = count_of(&batches);
     let caveat = if 2 * most_of_one_client(&batches) > count {
         Some(Caveat::OneClient)
     } else if FACTOR * trial.highest_rate_on_a_peer(known) >= count as f64 / within.as_secs_f64() {
         Some(Caveat::Outage)
-    } else if exceeds(&without_busiest_stretch(&batches), within.saturating_sub(STRETCH), CONSTANT) {
+    } else if count > TOTAL_FACTOR.saturating_mul(usual)
+        && exceeds(&without_busiest_stretch(&batches), within.saturating_sub(STRETCH), CONSTANT)
+    {
         None
     } else {
         Some(Caveat::TooRare)

@@ -43,6 +43,13 @@ fn a_crash_that_was_constant_just_before_the_deploy_does_not_fail_it() {
 }
 
 #[test]
+fn a_burst_like_an_earlier_one_does_not_fail_the_node() {
+    let mut node = Node::after(50, &calm());
+    node.play(20, &known(7)).play(600, &calm());
+    assert_eq!(on_trial(node).play(20, &known(7)).play(40, &calm()).failure(), None);
+}
+
+#[test]
 fn a_peak_is_forgotten_after_eight_days() {
     let mut node = Node::after(60, &known(5));
     let later = Timestamp::UNIX_EPOCH + Duration::from_hours(8 * 24);
