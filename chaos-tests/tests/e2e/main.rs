@@ -46,6 +46,7 @@ mod prometheus;
 mod proposed_spec;
 mod proxy;
 mod pushes;
+mod recorded_deploys;
 mod recovery;
 mod refusals;
 mod released;
