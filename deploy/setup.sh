@@ -213,3 +213,8 @@ if is_for integration test-all newest-otp && [ ! -x target/tools/conda/elixir/bi
     micromamba create --quiet --yes --override-channels --channel conda-forge --prefix "$PWD/target/tools/conda/elixir" \
         'erlang>=28' elixir >/dev/null
 fi
+if is_for compare && [ ! -x target/tools/conda/otp-27/bin/mix ] && command -v micromamba >/dev/null 2>&1; then
+    echo "installing Erlang 27 and Elixir from conda-forge into target/tools"
+    micromamba create --quiet --yes --override-channels --channel conda-forge --prefix "$PWD/target/tools/conda/otp-27" \
+        erlang=27 elixir >/dev/null
+fi

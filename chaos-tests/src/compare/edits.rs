@@ -1,19 +1,17 @@
 //! What a developer waits for: one line of a large app changes, and is deployed to three distant hosts.
 
-use super::large_app::{LargeApp, RELEASE};
+use super::large_app::{LargeApp, RELEASE, build_seconds};
 use super::over_ssh::{Deployer, OverSsh};
 use super::percentile::percentile;
-use crate::checkout::SPEC;
 use crate::hosts::rig::{APP_PORT, ContainerHosts, PUBLIC_PORT};
 use crate::report::{Figure, RunReport, Show};
 use crate::{http, wait};
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use relupd_sys::clock::monotonic;
 use std::time::Duration;
 
 const EDITS: usize = 5;
 const RATIO_TARGET: f64 = 0.18;
-const DEFAULT_DEPLOY_TARGET_S: f64 = 55.0;
 
 const PATIENCE: Duration = Duration::from_secs(300);
 
@@ -49,8 +47,6 @@ pub(super) async fn play(hosts: &ContainerHosts) -> anyhow::Result<RunReport> {
         Figure::cost("edit_relupd_s", ours, "s"),
         Figure::measured("edit_ansible_s", theirs, "s"),
         Figure::cost("edit_ratio_to_ansible", ours / theirs, "times").with_target(RATIO_TARGET),
-        Figure::cost("default_deploy_three_hosts_s", with_default_spec(&app).await?, "s")
-            .with_target(DEFAULT_DEPLOY_TARGET_S),
     ]);
     Ok(report)
 }
@@ -70,24 +66,6 @@ async fn by_ansible(
         Ok(())
     };
     Ok(tokio::try_join!(until_served(hosts, APP_PORT, greeting), deploying)?.0)
-}
-
-/// The seconds until the command ends, without the build.
-async fn with_default_spec(app: &LargeApp) -> anyhow::Result<f64> {
-    app.checkout.write(SPEC, &app.default_spec)?;
-    let output = app.checkout.expect(0, "deploy --yes").await?;
-    ensure!(output.contains("not built again"), "{output}");
-    app.edit(EDITS + 1).await?;
-    let began = monotonic();
-    let output = app.deploy_hot("deploy --yes").await?;
-    let took = monotonic().since(began);
-    Show::Stdout.block(&output);
-    Ok(took.as_secs_f64() - build_seconds(&output)?)
-}
-
-fn build_seconds(output: &str) -> anyhow::Result<f64> {
-    let seconds = output.lines().find_map(|line| line.split_once("... ")?.1.strip_suffix('s')?.parse().ok());
-    seconds.with_context(|| format!("no build time in {output}"))
 }
 
 /// Returns the seconds that it has waited. It asks on the private network, which adds no delay.

@@ -5,7 +5,7 @@ use crate::artifacts::Samples;
 use crate::checkout::{Checkout, GREETING, SPEC};
 use crate::hosts::rig::{ContainerHosts, ssh_access};
 use crate::report::Figure;
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use std::fs;
 use std::path::Path;
 
@@ -74,4 +74,10 @@ impl LargeApp {
         ensure!(output.contains("1 file changed") && output.contains("(hot)"), "{output}");
         Ok(output)
     }
+}
+
+/// Reads the time of the build from a deploy's output.
+pub(super) fn build_seconds(output: &str) -> anyhow::Result<f64> {
+    let seconds = output.lines().find_map(|line| line.split_once("... ")?.1.strip_suffix('s')?.parse().ok());
+    seconds.with_context(|| format!("no build time in {output}"))
 }

@@ -3,6 +3,7 @@
 
 mod agents;
 mod commits;
+mod default_deploy;
 mod edits;
 mod growth;
 mod large_app;
@@ -17,6 +18,7 @@ pub use table::markdown;
 
 use crate::artifacts::{Binaries, Samples};
 use crate::hosts::rig::ContainerHosts;
+use crate::hosts::rig::image::Suite;
 use crate::report::RunReport;
 use anyhow::bail;
 use clap::ValueEnum as _;
@@ -38,6 +40,8 @@ pub enum Part {
     Script,
     /// A one-line change of a large app on distant hosts, by `relupctl deploy` and by Ansible
     Edits,
+    /// The same change with the default bakes, under load
+    DefaultDeploy,
     /// Memory and disk space after many hot deploys of that app
     Growth,
     /// The same memory with `--local`
@@ -62,7 +66,13 @@ impl Part {
 
     #[must_use]
     pub const fn has_large_app(self) -> bool {
-        matches!(self, Self::Edits | Self::Growth | Self::LocalGrowth)
+        matches!(self, Self::Edits | Self::DefaultDeploy | Self::Growth | Self::LocalGrowth)
+    }
+
+    /// The system of its hosts. A release of OTP 27 needs a newer OpenSSL than Debian 12 has.
+    #[must_use]
+    pub const fn suite(self) -> Suite {
+        if matches!(self, Self::DefaultDeploy) { Suite::Trixie } else { Suite::Bookworm }
     }
 
     /// Plays on hosts that have just booted.
@@ -88,6 +98,7 @@ impl Part {
             Self::Ansible => over_ssh(Deployer::Ansible).await,
             Self::Script => over_ssh(Deployer::Script).await,
             Self::Edits => Box::pin(edits::play(hosts)).await,
+            Self::DefaultDeploy => Box::pin(default_deploy::play(hosts)).await,
             Self::Growth => Box::pin(growth::on_hosts(hosts)).await,
             Self::Commits | Self::Members | Self::LocalGrowth => bail!("{} needs no hosts", self.name()),
         }

@@ -82,7 +82,7 @@ async fn play(options: &Options, arguments: &Arguments, part: Part) -> anyhow::R
     }
     common::require_hosts()?;
     // These need the machine's own network.
-    common::image(None)?;
+    common::image(Some(part.suite()))?;
     Samples::shared().await?;
     Samples::proxied().await?;
     let mut again = tokio::process::Command::new(std::env::current_exe()?);
@@ -93,7 +93,7 @@ async fn play(options: &Options, arguments: &Arguments, part: Part) -> anyhow::R
 
 /// Passes once the figures are written. The parent process judges them.
 async fn play_on_hosts(options: &Options, arguments: &Arguments, part: Part) -> anyhow::Result<bool> {
-    let (image, samples) = (common::image(None)?, Samples::shared().await?);
+    let (image, samples) = (common::image(Some(part.suite()))?, Samples::shared().await?);
     let disks = if part.has_large_app() { Disks::Large } else { Disks::Small };
     let mut hosts = common::boot(options, &image, 3, disks).await?;
     let round_trip = part.has_large_app().then_some(Duration::from_millis(80));
