@@ -12,6 +12,7 @@ main([Directory]) ->
     ok = logger:remove_handler(default),
     ok = logger:set_primary_config(level, error),
     application(Directory, sql, [], [{sql, []}]),
+    application(Directory, sql_demo, [sql], []),
     application(Directory, shop, [sql], [{shop_orders, []}]),
     application(Directory, mail, [], [{'Elixir.Shop.Mailer', [{perform, 1}]}, {mail_text, []}]),
     application(Directory, shop_web, [shop, mail], [{shop_page, [{index, 2}, {handle_event, 3}, {handle_message, 3}]}, {shop_endpoint, []}]),

@@ -1,8 +1,8 @@
 //! What a node remembers of an app's signals across samples, VMs and restarts of its daemon.
 
-use super::peaks::Peaks;
+use super::peaks::{MINUTE, Peaks, per_minute};
 use super::sample::{Rates, Sample};
-use super::signature::{Signature, entry};
+use super::signature::{Signature, Source, entry};
 use super::watch::Watch;
 use crate::ids::ReleaseVersion;
 use jiff::{SignedDuration, Timestamp};
@@ -15,6 +15,9 @@ pub(super) const SHORTEST_BASELINE: Duration = Duration::from_secs(10);
 
 /// Rates are compared with the last one or two periods of this length.
 const RECENT: Duration = Duration::from_secs(300);
+
+/// How long a signature without an origin is kept once the collector reports origins. It hides every new one.
+const KEPT_WITHOUT_ORIGIN: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 /// How long a crash of a release that no longer runs is still listed.
 const LISTED_FOR: SignedDuration = SignedDuration::from_hours(24);
@@ -143,6 +146,12 @@ impl History {
     /// Lists the crashes of a sample under this release.
     pub(super) fn note(&mut self, sample: &Sample, version: &ReleaseVersion, at: Timestamp) {
         self.gap_at = sample.follows_gap.then_some(at).or(self.gap_at);
+        if sample.sees_jobs {
+            self.known.retain(|signature, known| {
+                signature.source != Source::OlderCollector
+                    || at.duration_since(known.last.0) < KEPT_WITHOUT_ORIGIN
+            });
+        }
         for crashes in &sample.signatures {
             let now = (at, version.clone());
             let first = || Known { count: 0, first: now.clone(), last: now.clone(), settled_in: None };
@@ -172,12 +181,10 @@ impl History {
         Watch::new(self.baseline.as_ref().is_none_or(|baseline| baseline.sees_jobs))
     }
 
-    /// The watch, with its time started over.
-    pub(super) fn prolonged_watch(&mut self) -> &mut Watch {
-        let new = self.new_watch();
-        let watch = self.watch.get_or_insert(new);
-        watch.prolong();
-        watch
+    /// The watch, which begins again if it has ended.
+    pub(super) fn resumed_watch(&mut self) -> &mut Watch {
+        let new = self.new_watch().long_after_the_change();
+        self.watch.get_or_insert(new)
     }
 
     pub(super) fn for_peer(&self, is_current: bool) -> Option<PeerBaseline> {
@@ -207,13 +214,14 @@ impl History {
         encode(self)
     }
 
-    /// A history from before 0.7.0 has no peaks. At worst, all occurrences of a crash came within a minute.
+    /// A history from before 0.7.0 has no peaks, so the average of each crash stands in.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut history: Self = ciborium::from_reader(bytes).ok()?;
         if history.peaks == Peaks::default() {
             for (signature, known) in history.known.iter().filter(|(_, known)| known.settled_in.is_some()) {
-                history.peaks.raise(signature, known.count, known.last.0);
+                let span = known.last.0.duration_since(known.first.0).unsigned_abs();
+                history.peaks.raise(signature, per_minute(known.count, span.max(MINUTE)));
             }
         }
         Some(history)

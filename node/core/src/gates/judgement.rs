@@ -110,7 +110,8 @@ impl Judgement {
                 Finding::NoCollector { reason: "the collector exited, and was restarted".to_owned() },
             );
         }
-        for (index, judged) in new_crashes(trial, &reference).into_iter().enumerate() {
+        let mut listed = 0;
+        for judged in new_crashes(trial, &reference) {
             let Judged { crash, source, is_excused, is_undecided, is_pending } = judged;
             let action = match source {
                 Source::Response => gates.action_in_outage(Signal::ServerErrors, true),
@@ -119,8 +120,11 @@ impl Judgement {
             let is_excused = is_excused && action == GateAction::Fail;
             self.is_undecided |= is_excused && is_undecided;
             self.is_pending |= is_excused && is_pending;
-            if index < LISTED_CRASHES {
-                self.add(if is_excused { GateAction::Warn } else { action }, Finding::NewCrash(crash));
+            let action = if is_excused { GateAction::Warn } else { action };
+            let fails = action == GateAction::Fail && self.failure.is_none();
+            if fails || (action != GateAction::Ignore && listed < LISTED_CRASHES) {
+                listed += 1;
+                self.add(action, Finding::NewCrash(crash));
             }
         }
         let recent = history.baseline_of(&trial.subject.from.version).map(Baseline::recent);

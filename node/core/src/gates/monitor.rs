@@ -8,7 +8,7 @@ use super::judgement::Judgement;
 use super::outages::shows_outage;
 use super::sample::{ProxyTotals, Rates, Sample};
 use super::trial::Trial;
-use super::watch::LateCrash;
+use super::watch::{LateCrash, Predecessor};
 use crate::clock::Monotonic;
 use crate::ids::ReleaseVersion;
 use crate::state::rollout::finding::{Finding, QueryResult};
@@ -16,6 +16,7 @@ use crate::state::rollout::harm::Harm;
 use jiff::Timestamp;
 use relupd_release::function::{ChangedCode, FunctionId};
 use std::collections::BTreeSet;
+use std::mem;
 use std::time::Duration;
 
 const SAMPLE_IN_TRIAL: Duration = Duration::from_millis(250);
@@ -29,6 +30,9 @@ const ASK_AFTERWARDS: Duration = Duration::from_secs(30);
 /// Each change of the warnings, or of the functions that have run, is an entry in the cluster's log.
 const WARNINGS_LAST: Duration = Duration::from_secs(1);
 const CHECK_FUNCTIONS_EVERY: Duration = Duration::from_secs(1);
+
+/// With more functions that have not run, as after the upgrade of a library, one may run for the first time at any moment.
+const FEW_FUNCTIONS: usize = 50;
 
 #[derive(Debug, Default)]
 pub struct Monitor {
@@ -153,7 +157,7 @@ impl Monitor {
             baseline.end_rollout();
         }
         if self.exposure.take().is_some_and(|exposure| !exposure.evidence.crashes.is_empty()) {
-            self.history.prolonged_watch();
+            self.history.resumed_watch().prolong();
         }
     }
 
@@ -162,19 +166,30 @@ impl Monitor {
         // New settings keep the version, so the version alone does not tell.
         let is_rolled_back = matches!(self.activity, Activity::Changing(_));
         let kept = self.trial.take().filter(|trial| trial.subject.to.version == *version && !is_rolled_back);
+        let mut previous = None;
         if self.history.baseline_of(version).is_none() {
-            self.history.baseline = Some(Baseline::new(version.clone()));
+            previous = self.history.baseline.replace(Baseline::new(version.clone()));
             self.history.unrun.clear();
             self.since_outage = Rates::default();
         }
         let Some(trial) = kept else { return };
-        self.history.unrun.extend(trial.unrun.into_iter().flatten());
+        self.history.unrun.extend(trial.unrun.iter().flatten().cloned());
         trial.crashes.keys().for_each(|signature| self.history.settle(signature, version));
         if let Some(baseline) = &mut self.history.baseline {
             baseline.follow_collector(trial.misses_crashes, trial.sees_jobs);
             baseline.add(&trial.rates, trial.crashes.iter().map(|(signature, seen)| (signature, seen.count)));
         }
         if let Some(watch) = &mut self.history.watch {
+            if let Some((Baseline { mut crashes, totals, .. }, changed)) = previous.zip(trial.changed.clone())
+            {
+                crashes.retain(|old, _| !trial.has_recurred(old));
+                watch.predecessor = Predecessor {
+                    crashes,
+                    span: totals.span,
+                    changed_modules: changed.modules,
+                    elapsed: trial.rates.span,
+                };
+            }
             let peers = trial.peers.into_values();
             watch.elsewhere =
                 peers.flat_map(|peer| peer.baseline.crashes.into_keys().chain(peer.earlier)).collect();
@@ -278,6 +293,7 @@ impl Monitor {
         if self.activity.settled_version().is_some() && watch.has_ended(at) {
             return;
         }
+        watch.predecessor.elapsed = watch.predecessor.elapsed.saturating_add(sample.rates.span);
         for crashes in &sample.signatures {
             // A rollback's sample begins with more crashes of the release that failed.
             let is_of_failed_release = matches!(self.activity, Activity::Changing(_))
@@ -297,27 +313,29 @@ impl Monitor {
     pub fn functions_to_check(&mut self, now: Monotonic) -> Option<BTreeSet<FunctionId>> {
         let functions = match (&self.activity, &self.trial) {
             (Activity::Trial(subject), Some(trial)) if !subject.goes_back => {
-                trial.unrun.as_ref().or(trial.changed.as_ref().map(|changed| &changed.functions))?
+                let is_due = self.checked_at.is_none_or(|at| now.since(at) >= CHECK_FUNCTIONS_EVERY);
+                let all = trial.changed.as_ref().map(|changed| &changed.functions);
+                trial.unrun.as_ref().or(all).filter(|_| is_due)?
             }
             (Activity::Running(_) | Activity::Exposed(..), _) => &self.history.unrun,
             _ => return None,
         };
-        if functions.is_empty() || self.checked_at.is_some_and(|at| now.since(at) < CHECK_FUNCTIONS_EVERY) {
-            return None;
-        }
         self.checked_at = Some(now);
-        Some(functions.clone())
+        (!functions.is_empty()).then(|| functions.clone())
     }
 
     /// Takes those of [`Self::functions_to_check`] that have still not run.
     pub fn record_unrun(&mut self, unrun: BTreeSet<FunctionId>, at: Timestamp) {
-        if let (Activity::Trial(_), Some(trial)) = (&self.activity, &mut self.trial) {
-            trial.unrun = Some(unrun);
-            return;
-        }
-        let ran = Vec::from_iter(self.history.unrun.extract_if(.., |function| !unrun.contains(function)));
+        // The functions that run at once in a trial say nothing about its crashes.
+        let before = match (&self.activity, &mut self.trial) {
+            (Activity::Trial(_), Some(trial)) => trial.unrun.replace(unrun.clone()).unwrap_or_default(),
+            _ => mem::replace(&mut self.history.unrun, unrun.clone()),
+        };
+        let ran = Vec::from_iter(before.difference(&unrun).cloned());
         if !ran.is_empty() {
-            self.history.prolonged_watch().add_first_runs(ran.into_iter(), at);
+            // In a trial, many functions run for the first time.
+            let is_rare = self.activity.settled_version().is_some() && before.len() <= FEW_FUNCTIONS;
+            self.history.resumed_watch().add_first_runs(ran, is_rare, at);
         }
     }
 

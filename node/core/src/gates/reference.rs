@@ -4,7 +4,7 @@ use super::history::{Baseline, History, SHORTEST_BASELINE};
 use super::peaks::per_minute;
 use super::sample::Rates;
 use super::signature::Signature;
-use super::trial::{AT_THE_LOAD, Trial};
+use super::trial::Trial;
 
 pub(super) struct Reference<'r> {
     baselines: Vec<&'r Baseline>,
@@ -76,23 +76,11 @@ impl<'r> Reference<'r> {
         1.0 + self.signatures().filter(|signature| self.count(signature) == 1).count() as f64
     }
 
-    /// The most frequent crash that has not recurred, and that may only look different after a refactoring. It is in changed
-    /// code and has this one's type or runs through its function, or it differs only in its origin.
+    /// The most frequent crash that has not recurred, and that may only look different after a refactoring.
     pub(super) fn vanished(&self, trial: &Trial, new: &Signature) -> Option<&'r Signature> {
-        let place = |signature: &Signature| match &trial.changed {
-            Some(changed) => signature.frame_in(&changed.modules).cloned(),
-            None => signature.frames.first().cloned(),
-        };
-        let new_place = place(new);
-        let is_alike = |old: &&Signature| {
-            let is_related = place(old).is_some()
-                && (old.kind == new.kind || old.functions().any(|frame| Some(frame) == new_place.as_ref()));
-            let has_moved = old.kind == new.kind && old.frames == new.frames && new_place.is_some();
-            // The old code still ran for the first moments of the trial.
-            let is_gone =
-                || old.matches_in(&trial.crashes).all(|seen| seen.last_by <= trial.loaded_at + AT_THE_LOAD);
-            (is_related || has_moved) && old.cause == new.cause && is_gone()
-        };
-        self.signatures().filter(is_alike).max_by_key(|old| self.count(old))
+        let changed = trial.changed.as_ref().map(|changed| &changed.modules);
+        self.signatures()
+            .filter(|old| old.may_have_become(new, changed) && !trial.has_recurred(old))
+            .max_by_key(|old| self.count(old))
     }
 }

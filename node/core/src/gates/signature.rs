@@ -95,6 +95,11 @@ impl Signature {
         Self { source, origin: origin.map(enclosing), ..self }
     }
 
+    /// As an older collector reports it.
+    pub(super) fn without_origin(&self) -> Self {
+        self.clone().with_origin(Source::OlderCollector, None)
+    }
+
     /// The frames, followed by the origin unless it is one of them.
     pub fn functions(&self) -> impl Iterator<Item = &FunctionId> {
         self.frames.iter().chain(self.origin.iter().filter(|origin| !self.frames.contains(origin)))
@@ -108,14 +113,23 @@ impl Signature {
         self == other || (lacks_origin && self.has_same_stack(other))
     }
 
+    /// Whether a refactoring of the `changed` modules may have turned this crash into `new`. It is then in changed code, and
+    /// has the same type or runs through the new one's function. Or only its origin differs, and the new one is in changed code.
+    pub(super) fn may_have_become(&self, new: &Self, changed: Option<&BTreeSet<String>>) -> bool {
+        let [place, new_place] =
+            [self, new].map(|one| changed.map_or(one.frames.first(), |changed| one.frame_in(changed)));
+        let is_related = self.kind == new.kind || self.functions().any(|frame| Some(frame) == new_place);
+        (place.is_some() && is_related && self.cause == new.cause)
+            || (new_place.is_some() && self.has_same_stack(new))
+    }
+
     fn has_same_stack(&self, other: &Self) -> bool {
         self.kind == other.kind && self.cause == other.cause && self.frames == other.frames
     }
 
     /// The entries for the signatures that match this one.
     pub(super) fn matches_in<'t, V>(&self, table: &'t BTreeMap<Self, V>) -> impl Iterator<Item = &'t V> {
-        let first = self.clone().with_origin(Source::OlderCollector, None);
-        let alike = table.range(first..).take_while(|(other, _)| self.has_same_stack(other));
+        let alike = table.range(self.without_origin()..).take_while(|(other, _)| self.has_same_stack(other));
         alike.filter(|(other, _)| self.matches(other)).map(|(_, value)| value)
     }
 

@@ -270,6 +270,11 @@ impl Trial {
         self.peers.values().map(rate).fold(0.0, f64::max)
     }
 
+    /// Whether the new release has this crash too. The old code still ran for the first moments of the trial.
+    pub(super) fn has_recurred(&self, signature: &Signature) -> bool {
+        signature.matches_in(&self.crashes).any(|seen| seen.last_by > self.loaded_at + AT_THE_LOAD)
+    }
+
     /// Whether all that has happened in the VM was counted.
     pub(super) const fn is_complete(&self) -> bool {
         self.sees_requests.is_some() && self.lost.is_none() && !self.has_gap

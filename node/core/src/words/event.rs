@@ -189,7 +189,8 @@ pub(super) fn late_crash(app: &str, crash: &RepeatedCrash, of: Option<&Commit>, 
         None => format!("the deploy of {version}{of}"),
     };
     let times = if *count == 1 { "once".to_owned() } else { format!("{count} times") };
-    let cause = first_run_of.as_ref().map(|function| format!(", when the changed {function} first ran"));
+    let cause =
+        first_run_of.as_ref().map(|function| format!(", just after the changed {function} first ran"));
     let cause = cause.unwrap_or_default();
     escaped(&format!("app {app} has a new crash since {since}: {signature}, {times} on {node}{cause}"))
 }

@@ -7,14 +7,14 @@
 -opaque project() :: [string()].
 
 %% A release does not say which of its applications are libraries. The project's are those that no other depends on, and those
-%% whose names begin with the same word, as `shop` and `shop_web` do in an umbrella.
+%% that are named after one, as `shop` and `shop_admin` are after `shop_web` in an umbrella.
 -spec project(Platform :: [atom()]) -> project().
 project(Platform) ->
     Applications = [Name || {Name, _, _} <- application:loaded_applications()] -- Platform,
     Needed = [Other || Name <- Applications, Key <- [applications, included_applications],
                        {ok, Others} <- [application:get_key(Name, Key)], Other <- Others],
-    Words = [first_word(Name) || Name <- Applications, not lists:member(Name, Needed)],
-    [atom_to_list(Name) || Name <- Applications, lists:member(first_word(Name), Words)].
+    Stems = [stem(Name) || Name <- Applications, not lists:member(Name, Needed)],
+    [Text || Name <- Applications, Text <- [atom_to_list(Name)], lists:any(fun(Stem) -> lists:prefix(Stem, Text ++ "_") end, Stems)].
 
 %% Returns the innermost frame in the project. A stack has only 8 frames, and none for a tail call. So the next best is the handler
 %% that telemetry has named, and then the function that the process began with.
@@ -37,12 +37,13 @@ dispatches({Module, Name, Arity}) ->
 %% An application does not list the modules that a hot upgrade has added, so this reads the path, `NAME-VERSION/ebin/MODULE.beam`.
 -spec application_of(module()) -> [string()].
 application_of(Module) ->
-    [before($-, filename:basename(filename:dirname(filename:dirname(Path)))) || {file, [_ | _] = Path} <- [code:is_loaded(Module)]].
+    [hd(string:split(filename:basename(filename:dirname(filename:dirname(Path))), "-")) || {file, [_ | _] = Path} <- [code:is_loaded(Module)]].
 
--spec first_word(atom()) -> string().
-first_word(Name) ->
-    before($_, atom_to_list(Name)).
-
--spec before(char(), string()) -> string().
-before(Separator, Text) ->
-    lists:takewhile(fun(Character) -> Character =/= Separator end, Text).
+%% Both `shop` and `shop_web` have the stem "shop_".
+-spec stem(atom()) -> string().
+stem(Name) ->
+    Text = atom_to_list(Name),
+    case lists:suffix("_web", Text) of
+        true -> lists:sublist(Text, length(Text) - length("web"));
+        false -> Text ++ "_"
+    end.

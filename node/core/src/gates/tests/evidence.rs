@@ -114,3 +114,26 @@ fn a_changed_function_that_crashes_in_its_first_run_is_reported_however_late() {
     assert_eq!(node.monitor.late_crashes()[0].first_run_of, Some(FunctionId::new("cart", "refund", 1)));
     assert_eq!(node.monitor.functions_to_check(node.now + Duration::from_secs(10)), None);
 }
+
+#[test]
+fn a_crash_in_the_first_run_during_the_bake_is_reported_after_the_commit() {
+    let after = |origin| {
+        let mut node = trial();
+        node.ran(&["total"], Timestamp::UNIX_EPOCH).play(20, &calm());
+        node.play(1, &query_error(Source::Process, Some(origin), 1)).ran_all().play(9, &calm());
+        node.switch(Activity::Running(version("2")), &calm()).late_crashes()
+    };
+    assert_eq!(after("refund"), ["1 x badkey in cart:refund/1 in 2"]);
+    assert_eq!(after("other"), [""; 0]);
+}
+
+#[test]
+fn an_outage_that_first_runs_a_changed_handler_is_not_blamed_on_the_deploy() {
+    let mut node = trial();
+    node.ran(&["total"], Timestamp::UNIX_EPOCH).play(30, &calm());
+    node.switch(Activity::Running(version("2")), &calm()).play(1, &calm());
+    let next_day = Timestamp::UNIX_EPOCH + Duration::from_hours(24);
+    node.monitor.record(Ok(&calm()), next_day);
+    node.ran_all().monitor.record(Ok(&crashing("cart", "refund", Cause::Outage, 50)), next_day);
+    assert_eq!(node.late_crashes(), [""; 0]);
+}

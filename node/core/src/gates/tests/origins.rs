@@ -86,6 +86,42 @@ fn one_stored_crash_does_not_excuse_a_constant_one() {
 }
 
 #[test]
+fn a_frequent_stored_crash_excuses_only_the_origin_that_has_shown_it_since() {
+    let after_a_restart = |origin| {
+        let mut node = Node::after(60, &query_error(Source::OlderCollector, None, 3));
+        node.play(1, &query_error(Source::Process, Some("list"), 1)).play(60, &calm());
+        node.upgraded().play(30, &query_error(Source::Process, Some(origin), 2)).failure()
+    };
+    assert_eq!(after_a_restart("list"), None);
+    assert!(after_a_restart("total").is_some());
+}
+
+#[test]
+fn responses_that_only_warn_do_not_hide_a_crash_that_fails() {
+    let mut sample = query_error(Source::Process, Some("total"), 1);
+    for action in ["index", "show", "edit"] {
+        let mut response = query_error(Source::Response, Some(action), 5).signatures.remove(0);
+        response.signature.cause = Cause::Outage;
+        sample.signatures.push(response);
+    }
+    let gates = Gates { actions: [(Signal::ServerErrors, GateAction::Warn)].into(), ..Gates::default() };
+    let failure = Node::after(600, &calm()).upgraded_with(gates).play(30, &sample).failure();
+    assert!(failure.unwrap().contains("cart:total/1"));
+}
+
+#[test]
+fn a_renamed_crash_is_reported_after_the_commit_only_if_it_is_more_frequent() {
+    let mut node = rarely(&query_error(Source::Process, Some("list"), 1)).upgraded();
+    node.play(30, &calm()).switch(Activity::Running(version("2")), &calm());
+    let renamed = query_error(Source::Process, Some("find"), 1);
+    for _ in 0..20 {
+        node.play(1, &renamed).play(59, &calm());
+    }
+    assert_eq!(node.late_crashes(), [""; 0]);
+    assert_eq!(node.play(60, &renamed).late_crashes(), ["80 x badkey in cart:find/1 in 2"]);
+}
+
+#[test]
 fn a_job_that_crashes_fails_the_node_unless_the_older_collector_could_not_see_it() {
     let job = query_error(Source::Job, Some("perform"), 1);
     assert!(Node::after(600, &calm()).upgraded().play(10, &job).failure().unwrap().starts_with("new crash"));

@@ -50,18 +50,18 @@ fn a_burst_like_an_earlier_one_does_not_fail_the_node() {
 }
 
 #[test]
-fn a_peak_is_forgotten_after_eight_days() {
-    let mut node = Node::after(60, &known(5));
-    let later = Timestamp::UNIX_EPOCH + Duration::from_hours(8 * 24);
-    node.monitor.record(
-        Ok(&Sample {
-            rates: Rates { span: Duration::from_hours(8 * 24), requests: 10_000_000, ..quiet().rates },
-            ..calm()
-        }),
-        later,
-    );
-    node.play(600, &calm());
-    assert!(on_trial(node).play(30, &known(5)).failure().is_some());
+fn a_peak_is_kept_for_8_to_16_days() {
+    let fails_after = |periods: u64| {
+        let mut node = Node::after(60, &known(5));
+        for period in 1..=periods {
+            let span = Duration::from_hours(8 * 24);
+            let days = Sample { rates: Rates { span, requests: 10_000_000, ..quiet().rates }, ..calm() };
+            node.monitor.record(Ok(&days), Timestamp::UNIX_EPOCH + Duration::from_hours(8 * 24 * period));
+        }
+        node.play(600, &calm());
+        on_trial(node).play(30, &known(5)).failure().is_some()
+    };
+    assert_eq!([1, 2].map(fails_after), [false, true]);
 }
 
 #[test]
