@@ -35,6 +35,7 @@ impl LargeApp {
         checkout.shell(&generate).await?;
         checkout.expect(0, "init").await?;
         checkout.set_keys("health.check = [{ http = 'http://127.0.0.1:{{app.port}}/health' }]")?;
+        checkout.set_keys("build.ships = ['priv/static']")?;
         let default_spec = fs::read_to_string(checkout.directory.join(SPEC))?;
         ensure!(default_spec.contains("[[task]]") && default_spec.contains("[proxy]"), "{default_spec}");
         checkout.set_keys(WITHOUT_WAITS)?;

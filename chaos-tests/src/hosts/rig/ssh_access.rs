@@ -4,7 +4,7 @@ use super::container_hosts::ContainerHosts;
 use crate::checkout::Checkout;
 
 /// ssh ignores `HOME`, so a wrapper points it at the checkout's own files. Prints the public key.
-const PREPARE_SSH: &str = r#"mkdir ~/bin; ssh-keygen -q -t ed25519 -N '' -f ~/key
+const PREPARE_SSH: &str = r#"mkdir -p ~/bin; ssh-keygen -q -t ed25519 -N '' -f ~/key
 printf '%s\n' "IdentityFile $HOME/key" "UserKnownHostsFile $HOME/known" 'StrictHostKeyChecking accept-new' >~/ssh_config
 printf '#!/bin/sh\nexec %s -F ~/ssh_config "$@"\n' "$(command -v ssh)" >~/bin/ssh
 chmod +x ~/bin/ssh; cat ~/key.pub"#;
