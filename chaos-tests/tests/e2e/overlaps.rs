@@ -142,11 +142,8 @@ async fn an_elixir_app_gets_its_socket_by_one_ordinary_restart_and_responds_to_i
         let variables =
             format!("LISTEN_IP = \"{}\"\nERL_EPMD_PORT = \"{epmd}\"\nPORT = \"{port}\"", address.ip());
         let quick = "[health]\ninterval = \"200ms\"\n[upgrade]\nbake = \"200ms\"";
-        fs::write(
-            &file,
-            format!("name = \"greeter\"\nroot = {root:?}\n[environment]\n{variables}\n{quick}\n{rest}"),
-        )
-        .unwrap();
+        let head = format!("name = \"greeter\"\nroot = {root:?}\ndistribution.mode = \"release\"");
+        fs::write(&file, format!("{head}\n[environment]\n{variables}\n{quick}\n{rest}")).unwrap();
         ctl.run(&["app", "apply", &file.to_string_lossy()]).await.unwrap();
     };
     apply(&address.port().to_string(), "").await;
