@@ -180,7 +180,7 @@ impl Local {
             format.note(format!("started a local cluster in {}", self.directory.display()));
             let apps = answer(session.apps().list_apps(v1::ListAppsRequest {}).await)?.apps;
             for v1::App { name, .. } in apps.into_iter().filter(|app| !app.running) {
-                answer(session.apps().start_app(v1::StartAppRequest { name }).await)?;
+                answer(session.apps().start_app(v1::StartAppRequest { name, without_lease: false }).await)?;
             }
         }
         Ok(())

@@ -7,7 +7,7 @@ use relupd_core::{AnyError, causes, message};
 use relupd_host::driver::start::is_marked_stopped;
 use relupd_host::launcher::error::{LaunchError, io_error};
 use relupd_host::launcher::exec::print;
-use relupd_host::launcher::{back_off, environment, jobs, libraries, one_off, program, secrets, task};
+use relupd_host::launcher::{back_off, environment, guard, jobs, libraries, one_off, program, secrets, task};
 use relupd_host::restart::layout::RestartLayout;
 use relupd_host::service::foreign;
 use relupd_host::service::job::JobUnit;
@@ -44,6 +44,9 @@ pub enum Command {
     /// Kill the processes that an app left behind, except epmd. relupd-app@.service runs this after the app
     #[command(hide = true)]
     EndLeftovers,
+    /// Stop an app when its lease ends. `launch` runs this beside the app
+    #[command(hide = true)]
+    Guard(guard::GuardArgs),
     /// Start the VM that a release's start script has prepared
     #[command(hide = true)]
     Erlexec {
@@ -149,6 +152,7 @@ impl Command {
                 back_off::reset_after_clean_stop();
                 leftovers::end_leftovers().map_err(|error| causes(&error))?;
             }
+            Self::Guard(args) => guard::run(&args)?,
             Self::Erlexec { arguments } => erlexec::erlexec(arguments)?,
             Self::Render(args) => render::render(&args)?,
             Self::CopyFiles(args) => copy_files::copy_files(&args)?,
@@ -184,7 +188,8 @@ impl Command {
     }
 }
 
-/// Execs the trial version, or else the permanent one. Needs neither the daemon nor a quorum.
+/// Execs the trial version, or else the permanent one. Needs neither the daemon nor a quorum, except for
+/// a lease.
 fn launch(
     LaunchArgs { app, root, run_directory, program, arguments }: &LaunchArgs,
 ) -> Result<!, LaunchError> {
@@ -194,6 +199,7 @@ fn launch(
     if is_marked_stopped(&root, app) {
         return Err(LaunchError::Stopped { app: app.clone() });
     }
+    guard::admit(&root, &run, app)?;
     if let Some(program) = program {
         return program::launch(&RestartLayout::new(&root, &run, app), app, program, arguments);
     }

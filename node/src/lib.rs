@@ -20,6 +20,7 @@ pub mod proxy;
 pub mod query;
 pub mod reconciler;
 pub mod releases;
+mod scheduler;
 mod sites;
 pub mod store;
 pub mod telemetry;

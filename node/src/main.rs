@@ -57,6 +57,7 @@ fn exit_code(error: &(dyn Error + 'static)) -> ExitCode {
             Some(
                 LaunchError::NotInstalled { .. }
                     | LaunchError::Stopped { .. }
+                    | LaunchError::NoLease { .. }
                     | LaunchError::OtherSlot { .. }
                     | LaunchError::AlreadyRunning { .. }
             )

@@ -6,8 +6,12 @@ use relupd_core::spec::Window;
 use relupd_core::state::app::App;
 use relupd_core::{Message, message};
 
-fn zone(window: &Window, zones: &TimeZoneDatabase) -> Result<TimeZone, Message> {
-    let name = &window.zone;
+/// This host's rules for the time zone with this name.
+pub(crate) fn time_zone(name: &str) -> Result<TimeZone, Message> {
+    zone(name, tz::db())
+}
+
+fn zone(name: &str, zones: &TimeZoneDatabase) -> Result<TimeZone, Message> {
     if ["UTC", "Etc/UTC"].iter().any(|utc| utc.eq_ignore_ascii_case(name)) {
         return Ok(TimeZone::UTC);
     }
@@ -19,7 +23,7 @@ fn zone(window: &Window, zones: &TimeZoneDatabase) -> Result<TimeZone, Message> 
 /// Checks the windows of a new spec. An ambiguous one passes if the app already has it, so that its deploys keep working.
 pub(crate) fn check(windows: &[Window], applied: &[Window]) -> Result<(), Message> {
     for window in windows {
-        zone(window, tz::db())?;
+        time_zone(&window.zone)?;
         if !applied.contains(window) {
             window.check_unambiguous()?;
         }
@@ -31,7 +35,7 @@ pub(crate) fn check(windows: &[Window], applied: &[Window]) -> Result<(), Messag
 pub(crate) fn closed(windows: &[Window], now: Timestamp) -> Option<String> {
     let mut reasons = Vec::new();
     for window in windows {
-        match zone(window, tz::db()).map(|zone| zone.to_datetime(now)) {
+        match time_zone(&window.zone).map(|zone| zone.to_datetime(now)) {
             Ok(local) if window.is_open(local) => return None,
             Ok(local) => reasons.push(message!("{} (now {})", window.text, local.strftime("%a %H:%M"))),
             Err(problem) => reasons.push(problem),
@@ -54,9 +58,7 @@ mod tests {
 
     #[test]
     fn utc_needs_no_tzdata() {
-        let is_known = |name: &str| {
-            zone(&format!("Mon 09:00-16:00 {name}").parse().unwrap(), &TimeZoneDatabase::none()).is_ok()
-        };
+        let is_known = |name: &str| zone(name, &TimeZoneDatabase::none()).is_ok();
         assert_eq!(["UTC", "utc", "Etc/UTC", "Europe/Berlin"].map(is_known), [true, true, true, false]);
     }
 

@@ -6,6 +6,8 @@ use crate::api::v1::{App, Health, Instance, Method, Plan, PlanStep, RunState, Se
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Downtime {
     OnlyHost,
+    /// Its only instance moves to another host, and visitors get errors meanwhile.
+    Moves,
     /// No other host serves it. One that only forwards has nowhere left to forward to.
     NoOtherHealthyHost,
     /// Fewer instances would stay healthy than `health.min_healthy` requires.
@@ -21,6 +23,7 @@ impl Downtime {
     pub fn harm(self, app: &str) -> String {
         match self {
             Self::OnlyHost => format!("would take {app} down until the host is back: it has no other host"),
+            Self::Moves => format!("would take {app} down until another host has started it"),
             Self::NoOtherHealthyHost => {
                 format!("would take {app} down: no other host has a healthy instance that visitors can reach")
             }
@@ -90,6 +93,10 @@ impl App {
         let required = self.min_healthy as usize;
         if own.is_healthy() && left < required {
             return Some(Downtime::BelowMinimum { left, required });
+        }
+        // `instances = 1` accepts a gap, but a site's visitors have not.
+        if self.instances.len() == 1 && !self.spare_nodes.is_empty() {
+            return own.proxied.then_some(Downtime::Moves);
         }
         if self.instances.len() == 1 {
             return Some(Downtime::OnlyHost);

@@ -131,7 +131,7 @@ impl ApiClient {
 
     /// Sends a small command that changes the state. Returns whether a quorum has accepted it.
     pub(super) async fn propose(&self, app: &str) -> anyhow::Result<bool> {
-        let request = v1::StartAppRequest { name: app.to_owned() };
+        let request = v1::StartAppRequest { name: app.to_owned(), without_lease: false };
         match AppServiceClient::new(self.0.clone()).start_app(with_timeout(request)).await {
             Ok(_) => Ok(true),
             Err(status) => match status.code() {

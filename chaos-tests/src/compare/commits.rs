@@ -35,8 +35,9 @@ pub(super) async fn play(binaries: &Binaries, directory: &Path) -> anyhow::Resul
     let leader = cluster.index_of(cluster.ctl(0).status().await?.leader()?)?;
     let mut apps = AppServiceClient::new(connect(cluster.ctl(leader).socket())?);
     // The app has no release, so nothing follows from the command.
-    let mut command =
-        async || Ok(apps.start_app(StartAppRequest { name: APP.to_owned() }).await.map(drop)?);
+    let mut command = async || {
+        Ok(apps.start_app(StartAppRequest { name: APP.to_owned(), without_lease: false }).await.map(drop)?)
+    };
 
     let etcd = Etcd::start(directory)?;
     let leader = wait::until("etcd has a leader", PATIENCE, async || etcd.leader().await).await?;

@@ -3,7 +3,7 @@
 use super::{Cli, Command, completion};
 use crate::commands::{
     app, audit, cluster, context, deploy, domains, events, init, local, node, notify, operator, plan,
-    release, rollback, rollout, setup, status, upgrade, web,
+    release, rollback, rollout, schedule, setup, status, upgrade, web,
 };
 use crate::connection::Target;
 use crate::error::Context as _;
@@ -62,6 +62,7 @@ async fn dispatch(command: Command, global: Global, named_app: Option<String>) -
         Command::Rollout(command) => Box::pin(rollout::run(command, &scope)).await,
         Command::Rollback(args) => Box::pin(rollback::run(args, &scope)).await,
         Command::Quarantine(command) => release::run_quarantine(command, &scope.connect().await?).await,
+        Command::Schedule(args) => schedule::run(args, &scope.connect().await?).await,
         Command::Domains(args) => domains::run(args, &scope.connect().await?).await.map(|()| Exit::Done),
         Command::Events(args) => events::run(args, &scope.connect().await?).await,
         Command::Audit { app } => audit::run(app.unwrap_or_default(), &scope.connect().await?).await,
@@ -107,6 +108,9 @@ const fn changes_the_cluster(command: &Command) -> bool {
     use crate::commands::app::DaemonCommand as App;
     if let Command::Domains(args) = command {
         return !args.only_reads();
+    }
+    if let Command::Schedule(args) = command {
+        return args.starts_run();
     }
     !matches!(
         command,

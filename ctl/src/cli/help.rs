@@ -17,7 +17,10 @@ pub(super) const GROUPS: [(&str, &[&str]); 5] = [
         &["deploy", "status", "logs", "console", "run", "secrets", "restart", "rollback", "web"],
     ),
     ("Getting started", &["init", "setup", "local"]),
-    ("Apps and rollouts", &["app", "release", "plan", "rollout", "quarantine", "domains", "events"]),
+    (
+        "Apps and rollouts",
+        &["app", "release", "plan", "rollout", "quarantine", "schedule", "domains", "events"],
+    ),
     ("Hosts and access", &["context", "node", "cluster", "operator", "notify", "audit"]),
     ("Other commands", &["upgrade", "completion"]),
 ];

@@ -11,7 +11,7 @@ mod unknown_command;
 
 use crate::commands::{
     app, cluster, deploy, domains, events, init, local, node, notify, operator, plan, release, rollback,
-    rollout, setup, upgrade, web,
+    rollout, schedule, setup, upgrade, web,
 };
 use crate::error;
 use crate::output::printable;
@@ -182,6 +182,12 @@ pub(crate) enum Command {
     /// lift the quarantine.
     #[command(subcommand, after_long_help = "Example:\n  relupctl quarantine list")]
     Quarantine(release::QuarantineCommand),
+    /// List, inspect and start scheduled commands
+    ///
+    /// Each [[schedule]] in an app's spec runs a command on one host, at the times of a cron expression. Without a
+    /// subcommand, this lists the last and next run of each.
+    #[command(after_long_help = "Example:\n  relupctl schedule\n  relupctl schedule run shop nightly-report")]
+    Schedule(schedule::ScheduleArgs),
     /// Show each domain's DNS and certificate state
     ///
     /// Lists the names in the specs, and those that apps list at `proxy.domains_from`, with the reason for each that is
@@ -273,6 +279,7 @@ impl Command {
             Self::Cluster(cluster::Command::Restore { .. }) => None,
             // The user may have to look up the password first.
             Self::App(app::Command::Daemon(app::DaemonCommand::Secret(_))) => None,
+            Self::Schedule(args) if args.starts_run() => None,
             // Joining includes the transfer of the cluster state.
             Self::Cluster(cluster::Command::Join { .. } | cluster::Command::Rejoin { .. })
             | Self::Local(_) => Some(Duration::from_secs(120)),
@@ -295,6 +302,7 @@ impl Command {
             | Self::App(_)
             | Self::Rollout(_)
             | Self::Quarantine(_)
+            | Self::Schedule(_)
             | Self::Upgrade(_)
             | Self::Completion { .. }
             | Self::Manual { .. } => Some(crate::scope::time_limit::DEFAULT),

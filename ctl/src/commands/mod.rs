@@ -19,6 +19,7 @@ pub(crate) mod plan;
 pub(crate) mod release;
 pub(crate) mod rollback;
 pub(crate) mod rollout;
+pub(crate) mod schedule;
 pub(crate) mod setup;
 pub(crate) mod status;
 pub(crate) mod upgrade;

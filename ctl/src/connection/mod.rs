@@ -171,6 +171,7 @@ clients! {
     plans: plan_service_client::PlanServiceClient,
     upgrades: upgrade_service_client::UpgradeServiceClient,
     rollouts: rollout_service_client::RolloutServiceClient,
+    schedules: schedule_service_client::ScheduleServiceClient,
     quarantines: quarantine_service_client::QuarantineServiceClient,
     events: event_service_client::EventServiceClient,
     consoles: console_service_client::ConsoleServiceClient,

@@ -21,7 +21,8 @@ pub(crate) struct RemoveArgs {
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Remove the node without draining it, and even if the cluster would lose its quorum, or an app its data
+    /// Remove the node without draining it, and even if the cluster would lose its quorum, or an app its data,
+    /// or if an app with `instances = 1` may still be running on it
     #[arg(long)]
     force: bool,
     /// Drain the node even if an app has no other host or healthy instance, or fewer than `min_healthy`

@@ -24,6 +24,7 @@ pub(crate) mod release_diff;
 pub(crate) mod relup;
 pub(crate) mod risks;
 pub(crate) mod rollout;
+pub(crate) mod schedule;
 pub(crate) mod secret;
 pub(crate) mod settings;
 pub(crate) mod site;

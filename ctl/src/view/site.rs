@@ -110,7 +110,11 @@ fn has_problem(app: &v1::App) -> bool {
 /// How many instances are healthy, and how many should be. Those on drained nodes are stopped on purpose.
 pub(crate) fn healthy_instances(app: &v1::App) -> (usize, usize) {
     let expected = app.instances.iter().filter(|instance| !instance.drained);
-    (expected.clone().filter(|instance| instance.health() == v1::Health::Healthy).count(), expected.count())
+    let healthy = expected.clone().filter(|instance| instance.health() == v1::Health::Healthy).count();
+    (
+        healthy,
+        if app.wanted_instances == 0 { expected.count() } else { healthy.max(app.wanted_instances as usize) },
+    )
 }
 
 fn serving_hosts(app: &v1::App) -> usize {

@@ -59,11 +59,22 @@ fn app_text(app: &v1::App, rollouts: &[v1::RolloutSummary], now: Timestamp) -> S
         ("  errors", app.traffic.as_ref().and_then(errors_text).unwrap_or_default()),
         ("  latency", app.traffic.as_ref().and_then(latency_text).unwrap_or_default()),
         ("  instances", format!("{healthy} of {expected} healthy{running}")),
+        ("  runs on", chosen_hosts(app).join(", ")),
         ("  proxy", human::prefixed("down on ", &hosts_without_proxy(app).join(", "))),
         ("  rollout", rollout.map(|rollout| rollout_line(rollout, now)).unwrap_or_default()),
     ];
     rows.retain(|(_, value)| !value.is_empty());
     format!("{} {}\n{}", app.name, SiteState::of(app).text(), fields(&rows))
+}
+
+/// The hosts of an app with `instances`. Any other app is on all that its labels select.
+fn chosen_hosts(app: &v1::App) -> Vec<&str> {
+    let is_up =
+        |instance: &&v1::Instance| app.wanted_instances > 0 && instance.run_state() == v1::RunState::Up;
+    let mut names =
+        Vec::from_iter(app.instances.iter().filter(is_up).map(|instance| instance.node_name.as_str()));
+    names.sort_by_cached_key(|name| human::name_order(name));
+    names
 }
 
 fn hosts_without_proxy(app: &v1::App) -> Vec<&str> {

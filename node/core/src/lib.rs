@@ -17,6 +17,7 @@ pub mod health;
 pub mod https;
 pub mod ids;
 pub mod instance;
+pub mod lease;
 pub mod listed;
 pub mod message;
 pub mod method;
@@ -27,6 +28,7 @@ pub mod rollout;
 pub mod route;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;
+pub mod scheduler;
 pub mod serving;
 pub mod site;
 pub mod slots;

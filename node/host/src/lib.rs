@@ -5,6 +5,7 @@ pub mod files;
 pub mod launcher;
 pub mod limits;
 pub mod packages;
+pub mod permit;
 pub mod redact;
 pub mod restart;
 pub mod service;

@@ -4,6 +4,7 @@
 
 use crate::driver::start::AppUser;
 use crate::files::{AtPath as _, blocking, ensure_directory};
+use crate::launcher::guard::GuardArgs;
 use crate::launcher::one_off::{CommandOutput, Mode};
 use crate::launcher::raw;
 use crate::launcher::task::{HostArgs, PRIVATE, TaskSnapshot};
@@ -41,6 +42,8 @@ pub struct TaskHost {
     pub user: Option<AppUser>,
     /// The app's host variables; `None` if systemd adds them.
     pub variables: Option<HostVariables>,
+    /// Set if the tasks are the runs of this schedule.
+    pub schedule: Option<String>,
 }
 
 /// A task that is ready to start.
@@ -55,6 +58,33 @@ impl TaskHost {
         settings: StartSettings,
     ) -> Result<PreparedTask, DriverError> {
         self.detached_job("run-task", id, command, settings).await.map(PreparedTask)
+    }
+
+    /// Prepares a task that is stopped at this uptime, even if the daemon is down by then.
+    pub async fn prepare_until(
+        &self,
+        deadline: Duration,
+        id: CommandId,
+        command: Vec<OsString>,
+        settings: StartSettings,
+    ) -> Result<PreparedTask, DriverError> {
+        let mut job = self.detached_job("run-task", id, command, settings).await?;
+        job.arguments.insert(1, format!("--deadline={}", deadline.as_millis()).into());
+        Ok(PreparedTask(Job { reads_variables: false, ..job }))
+    }
+
+    /// Starts a guard for the app's main process, which its launcher has not given one.
+    pub async fn guard(&self, pid: u32, start_time: u64) -> Result<(), JobError> {
+        let (app, root, run_directory) = (self.app.clone(), self.root.clone(), self.run_directory.clone());
+        let job = Job {
+            program: self.relupd.clone(),
+            arguments: GuardArgs { app, root, run_directory, pid, start_time }.command_line(),
+            user: self.user.as_ref().map(|user| (user.uid, user.gid)),
+            is_detached: true,
+            unit: JobUnit::Command,
+            ..Job::default()
+        };
+        self.service.job(job, JOB_TIMEOUT).await.map(drop)
     }
 
     /// Starts a one-off command, which runs for as long as it is polled.
@@ -181,9 +211,11 @@ impl TaskHost {
             "--id".into(),
             id.to_string().into(),
         ];
+        let schedule = self.schedule.as_ref().map(|name| format!("--schedule={name}").into());
         Job {
             program: self.relupd.clone(),
-            arguments: common.into_iter().chain(own).collect(),
+            unit: if schedule.is_some() { JobUnit::Command } else { JobUnit::Run },
+            arguments: common.into_iter().chain(schedule).chain(own).collect(),
             environment: environment.into_iter().map(|(name, value)| (name.into(), value.into())).collect(),
             user: self.user.as_ref().map(|user| (user.uid, user.gid)),
             ..Job::default()

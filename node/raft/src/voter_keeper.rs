@@ -149,7 +149,12 @@ mod tests {
         numbers
             .iter()
             .filter(|number| **number < 1000)
-            .map(|id| RaftNode { id: RaftId(*id), removed: removed(*id), drained: false })
+            .map(|id| RaftNode {
+                id: RaftId(*id),
+                removed: removed(*id),
+                drained: false,
+                delays_growth: false,
+            })
             .collect()
     }
 

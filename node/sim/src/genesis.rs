@@ -79,6 +79,33 @@ impl Shape {
     }
 }
 
+impl Shape {
+    /// Whether the seed is about `instances` and schedules, instead of a rare case.
+    #[must_use]
+    pub const fn has_scheduling(seed: u64) -> bool {
+        seed % 8 == 7
+    }
+
+    /// Gives some apps `instances`, and some a schedule.
+    pub fn add_scheduling(&mut self, seed: u64) {
+        let random = &mut Random::new(seed, "scheduling");
+        self.format = Format::NEWEST;
+        for app in &mut self.apps {
+            app.instances = pick(random, &[None, Some(1), Some(1), Some(1), Some(2)]);
+            let times = Times { cron: "* * * * *".to_owned(), time_zone: "UTC".to_owned() };
+            let (run, timeout) =
+                (vec!["bin/report".to_owned()], Duration::from_secs(pick(random, &[20, 90])));
+            app.schedules.extend(random.chance(600).then(|| Schedule {
+                name: "report".to_owned(),
+                times,
+                run,
+                timeout,
+            }));
+        }
+        self.voters = pick(random, &[1, self.voters, self.voters, self.voters, self.voters, self.voters]);
+    }
+}
+
 /// Picks the format that a cluster starts in. Four in five get the newest. The others get the previous release's, or an
 /// older one, in which they wait for the automatic raise.
 fn draw_format(seed: u64, is_clustered: bool) -> Format {
@@ -229,6 +256,8 @@ pub fn spec(name: &str, random: &mut Random) -> AppSpec {
         authors: Default::default(),
         derived: None,
         data: None,
+        instances: None,
+        schedules: Vec::new(),
         distribution: Box::default(),
         listen: None,
         proxy: None,
@@ -398,10 +427,14 @@ pub fn state(shape: &Shape) -> ClusterState {
                 Command::RegisterRelease { release: record(app, &version(text)), replaces: false },
             );
         }
-        apply(&mut state, Command::ApplyApp { spec: app.clone() });
+        apply(&mut state, Command::ApplyApp { spec: AppSpec { instances: None, ..app.clone() } });
     }
     for app in &shape.apps {
         settle(&mut state, app, shape.hosts);
+        // The app has just got its `instances`, so most hosts have yet to stop it.
+        if app.instances.is_some() {
+            apply(&mut state, Command::ApplyApp { spec: app.clone() });
+        }
     }
     state
 }

@@ -48,7 +48,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// A run of at least this many seeds must reach every name in the coverage table.
 const FULL_COVERAGE_SEEDS: u64 = 10_000;
 
-/// Simulate clusters that run the daemon's own code, one per seed, and check the promises S1 to S21
+/// Simulate clusters that run the daemon's own code, one per seed, and check the promises S1 to S24
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Run only this seed, and print its trace

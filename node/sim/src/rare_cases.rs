@@ -95,6 +95,9 @@ pub struct RareCase {
 
 impl RareCase {
     pub fn of(seed: u64) -> Option<Self> {
+        if Shape::has_scheduling(seed) {
+            return None;
+        }
         let mut random = Random::new(seed, "traps");
         let clustered = match Random::new(seed, "cluster").below(1000) {
             0..=49 => Some(Kind::Clustered),

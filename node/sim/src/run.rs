@@ -54,6 +54,9 @@ impl Case {
         if let Some(case) = case {
             case.adapt(&mut shape);
         }
+        if Shape::has_scheduling(self.seed) {
+            shape.add_scheduling(self.seed);
+        }
         shape
     }
 

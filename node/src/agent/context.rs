@@ -7,6 +7,7 @@ use relupd_core::agent::{ContextError, Trouble};
 use relupd_core::driver::Check;
 use relupd_core::gates::{Activity, Judgement, Rejoin};
 use relupd_core::ids::{AppName, NodeId, SettingsId};
+use relupd_core::lease::Permit;
 use relupd_core::spec::AppSpec;
 use relupd_core::state::command::Command;
 use relupd_core::state::release::ReleaseId;
@@ -33,6 +34,7 @@ pub struct OpenedApp {
     pub activity: watch::Sender<Activity>,
     pub judgement: watch::Receiver<Option<Arc<Judgement>>>,
     pub rejoin: watch::Receiver<Option<Rejoin>>,
+    pub permit: watch::Receiver<Permit>,
 }
 
 #[async_trait]

@@ -17,12 +17,13 @@ use relupd_core::driver::{Liveness, Revision};
 use relupd_core::gates::{Activity, Judgement, Rejoin};
 use relupd_core::ids::{AppName, Generation, NodeId};
 use relupd_core::instance::Contact;
+use relupd_core::lease::Permit;
 use relupd_core::state::ClusterState;
 use relupd_core::state::app::{Assignment, Order};
 use relupd_core::state::command::{Command, Report};
 use relupd_core::{AnyError, chain};
 use relupd_host::driver::checks::cannot_manage;
-use relupd_sys::clock::{Monotonic, monotonic, sleep_until};
+use relupd_sys::clock::{Monotonic, monotonic, sleep_until, uptime};
 use relupd_sys::fail_point;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,6 +51,7 @@ pub(super) struct Worker {
     activity: watch::Sender<Activity>,
     judgement: watch::Receiver<Option<Arc<Judgement>>>,
     rejoin: watch::Receiver<Option<Rejoin>>,
+    permit: watch::Receiver<Permit>,
     metrics: Metrics,
     span: Span,
     /// The generation of the order in `span`.
@@ -93,7 +95,8 @@ impl Worker {
             Some((app.spec.clone(), newest.map(|assignment| assignment.generation)))
         });
         let Some((spec, newest)) = found else { return Ok(None) };
-        let OpenedApp { driver, health, differs, activity, judgement, rejoin } = context.open(&spec)?;
+        let OpenedApp { driver, health, differs, activity, judgement, rejoin, permit } =
+            context.open(&spec)?;
         let file = LedgerFile::new(&context.state_directory(), app);
         let (entry, problem) = file.load(newest)?;
         if let Some(problem) = problem {
@@ -123,6 +126,7 @@ impl Worker {
             activity,
             judgement,
             rejoin,
+            permit,
             metrics: context.metrics(),
             span: node_step(app, context.node(), None),
             generation: None,
@@ -195,6 +199,7 @@ impl Worker {
             vm_contact: *self.vm_contact.borrow_and_update(),
             contact_age: self.context.contact_age(now),
             differs: self.differs.borrow_and_update().clone(),
+            has_permit: self.permit.borrow_and_update().allows(uptime()),
             now,
         };
         let state = snapshot.instance_state();
@@ -228,6 +233,7 @@ impl Worker {
             () = pushed(&mut self.differs) => {}
             () = pushed(&mut self.judgement) => {}
             () = pushed(&mut self.rejoin) => {}
+            () = pushed(&mut self.permit) => {}
             () = sleep_until(until) => {}
         }
     }

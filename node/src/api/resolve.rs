@@ -265,6 +265,10 @@ pub(crate) fn spec(
     let windows = applied.map(|applied| applied.upgrade.window.as_slice());
     crate::window::check(&spec.upgrade.window, windows.unwrap_or_default())
         .map_err(|problem| invalid(problem.context("upgrade.window")))?;
+    for schedule in &spec.schedules {
+        crate::window::time_zone(&schedule.times.time_zone)
+            .map_err(|problem| invalid(problem.context(format!("schedule {}", schedule.name))))?;
+    }
     let mut warnings = spec.ignored_settings();
     warnings.extend(of_services.iter().map(Message::line));
     Ok((spec, warnings))

@@ -130,6 +130,8 @@ mod tests {
             site_failure: None,
             stuck_replacement: None,
             learned: Default::default(),
+            placement: Arc::default(),
+            schedules: BTreeMap::new(),
             spec_trial: None,
             maintenance: None,
             https: Default::default(),

@@ -5,6 +5,7 @@ use super::data::DataReporter;
 use super::drivers::{Drivers, OpenedDriver};
 use super::harms::HarmReporter;
 use super::incidents::IncidentReporter;
+use super::lease::LeaseKeeper;
 use super::libraries::{HostLibraries, watch_libraries};
 use super::limits::LimitKeeper;
 use super::open::{OpenApp, OpenDrivers};
@@ -33,6 +34,7 @@ use relupd_analysis::Changes;
 use relupd_core::driver::{Check, DriverError};
 use relupd_core::gates::Activity;
 use relupd_core::ids::{AppName, NodeId, SettingsId};
+use relupd_core::lease::Permit;
 use relupd_core::spec::{AppSpec, DriverKind, ResolvedSpec, ServiceKind, Task};
 use relupd_core::state::actor::Actor;
 use relupd_core::state::app::Order;
@@ -43,6 +45,7 @@ use relupd_core::state::{ClusterState, Outcome};
 use relupd_core::{AnyError, Message, message};
 use relupd_host::driver::Driver;
 use relupd_host::driver::backend::{SettingsSource, StagedRelease};
+use relupd_host::permit::PermitFiles;
 use relupd_host::service::process;
 use relupd_host::service::systemd::SystemBus;
 use relupd_host::tasks::TaskHost;
@@ -59,6 +62,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 
@@ -77,6 +81,8 @@ pub(crate) struct HostContext {
     libraries: watch::Sender<HostLibraries>,
     monitoring: MonitorContext,
     monitors: watch::Sender<BTreeMap<AppName, Arc<AppMonitor>>>,
+    /// Cancelled when this node was removed from the cluster.
+    removed: CancellationToken,
 }
 
 impl HostContext {
@@ -106,7 +112,12 @@ impl HostContext {
             libraries,
             monitoring,
             monitors,
+            removed: CancellationToken::new(),
         }
+    }
+
+    pub(crate) fn until_removed(self, removed: CancellationToken) -> Self {
+        Self { removed, ..self }
     }
 
     fn try_open(&self, spec: &AppSpec) -> Result<OpenedApp, AnyError> {
@@ -266,11 +277,14 @@ impl HostContext {
                 },
             );
         }
+        let keeper = Arc::new(self.lease_keeper(&app)?);
+        let (lease, permit) = (Arc::downgrade(&keeper), keeper.permit.subscribe());
+        tasks.spawn_restarting(&named("lease"), keeper, |keeper| may_return(keeper.run()));
         let erlang = erlang.as_ref().map(Arc::downgrade);
         // From here on the driver owns the tasks.
         let driver = Arc::new(backend.into_driver(local.clone()).with_workers(tasks.take_guard()));
         tasks.spawn_restarting(&named("replacements"), self.replacer(&local, &driver), InstanceReplacer::run);
-        self.open.insert(app.name, OpenApp { driver: Arc::downgrade(&driver), erlang });
+        self.open.insert(app.name, OpenApp { driver: Arc::downgrade(&driver), erlang, lease });
         // Start from the reported value: any change to it makes the app's plans stale.
         let state = self.cluster.state();
         let instance = state.apps.get(&spec.name).and_then(|app| app.instances.get(&self.cluster.me()));
@@ -286,7 +300,29 @@ impl HostContext {
                 may_return(watch_variables(local, driver, changed, problems))
             },
         );
-        Ok(OpenedApp { driver, health, differs, activity, judgement, rejoin })
+        Ok(OpenedApp { driver, health, differs, activity, judgement, rejoin, permit })
+    }
+
+    fn lease_keeper(&self, app: &ResolvedSpec) -> Result<LeaseKeeper, AnyError> {
+        let files = PermitFiles::new(&app.root, &self.settings.run_dir, &app.name);
+        // A root that cannot be read is the driver's to report. The launcher would fail on it too.
+        let permit = files.read().unwrap_or(Permit::Unneeded);
+        Ok(LeaseKeeper {
+            app: app.name.clone(),
+            cluster: self.cluster.clone(),
+            files,
+            service: self.drivers.service(app)?,
+            jobs: self.drivers.tasks(app)?,
+            max_voters: self.settings.raft.max_voters as usize,
+            removed: self.removed.clone(),
+            permit: watch::Sender::new(permit),
+        })
+    }
+
+    /// Starts the app although its lease cannot be renewed.
+    pub(super) async fn start_without_lease(&self, app: &AppName) -> Result<(), AnyError> {
+        let (keeper, driver) = self.open.lease(app).zip(self.open.get(app)).ok_or("the app is not open")?;
+        keeper.start_without_lease(&driver).await
     }
 
     fn limit_keeper(&self, app: &ResolvedSpec) -> Result<LimitKeeper, AnyError> {

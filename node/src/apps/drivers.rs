@@ -109,6 +109,7 @@ impl Drivers {
             relupd: program::path().to_owned(),
             user: app_user(app)?,
             variables: self.variables(app),
+            schedule: None,
         })
     }
 

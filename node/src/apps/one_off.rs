@@ -116,7 +116,7 @@ async fn start(
 }
 
 /// A command runs in a second VM, and never stops the app. It may have the data to itself if the app is stopped.
-async fn refuse_shared_data(host: &HostContext, app: &App) -> Result<(), AnyError> {
+pub(super) async fn refuse_shared_data(host: &HostContext, app: &App) -> Result<(), AnyError> {
     let (name, Some(vm)) = (app.name(), host.app_vm(app.name())) else { return Ok(()) };
     let reported = app.instances.get(&host.node()).and_then(|own| own.data.as_ref()).filter(|_| app.running);
     let reported = reported.and_then(|data| data.files.iter().find(|file| file.kind.is_unlocked()).cloned());
@@ -132,7 +132,7 @@ async fn refuse_shared_data(host: &HostContext, app: &App) -> Result<(), AnyErro
 }
 
 /// The command as a task would spell it. `eval` is short for that command of the release's start script.
-fn in_release(release: &ReleaseName, mut command: Vec<String>) -> Result<Vec<String>, AnyError> {
+pub(super) fn in_release(release: &ReleaseName, mut command: Vec<String>) -> Result<Vec<String>, AnyError> {
     let program = command.first().cloned().unwrap_or_default();
     if program == "eval" {
         command.insert(0, format!("bin/{release}"));

@@ -1,6 +1,7 @@
 //! The apps that are open on this node.
 
 use super::commands::RunningCommands;
+use super::lease::LeaseKeeper;
 use relupd_core::ids::AppName;
 use relupd_host::driver::Driver;
 use relupd_otp::driver::ErlangDriver;
@@ -13,6 +14,7 @@ use tokio::sync::watch;
 pub(crate) struct OpenApp {
     pub(super) driver: Weak<Driver>,
     pub(super) erlang: Option<Weak<ErlangDriver>>,
+    pub(super) lease: Weak<LeaseKeeper>,
 }
 
 #[derive(Clone, Default)]
@@ -33,6 +35,10 @@ impl OpenDrivers {
 
     pub(super) fn erlang(&self, app: &AppName) -> Option<Arc<ErlangDriver>> {
         self.apps.borrow().get(app)?.erlang.as_ref()?.upgrade()
+    }
+
+    pub(super) fn lease(&self, app: &AppName) -> Option<Arc<LeaseKeeper>> {
+        self.apps.borrow().get(app)?.lease.upgrade()
     }
 
     pub(super) fn names(&self) -> Vec<AppName> {

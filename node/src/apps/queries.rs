@@ -55,6 +55,7 @@ impl AppHost for HostContext {
                 caught_up.map_err(|_| message!("it has not caught up with the cluster"))?;
                 self.proxy().check_access(node.cluster.state().app(app)?, node.cluster.me())?;
             }
+            AppQuery::StartWithoutLease(_) => self.start_without_lease(app).await?,
             AppQuery::OwnPorts(_) => {
                 answer.has_open_port = own_port::is_open(state.app(app)?, node.cluster.me())?
             }

@@ -210,6 +210,7 @@ pub fn raft_members(state: &Arc<ClusterState>) -> Vec<voters::RaftNode> {
             id: node.raft_id,
             removed: !node.is_present(),
             drained: node.drain.is_some(),
+            delays_growth: state.apps.values().any(|app| app.placement.is_held_indefinitely_by(node.id)),
         })
         .collect()
 }

@@ -17,7 +17,9 @@ use crate::apps::open::OpenDrivers;
 use crate::apps::plan_placement::PlanPlacement;
 use crate::apps::preflight::LocalResponder;
 use crate::apps::problems::HostProblems;
+use crate::apps::runs::run_schedules;
 use crate::apps::settings::NodeSettings;
+use crate::apps::spares::fetch_for_spares;
 use crate::apps::tasks::run_tasks;
 use crate::cluster::signer::{CertificateSigner, IssueError};
 use crate::cluster::{Cluster, QuorumContact, Replicated, SecretKeeper, keep_contact, raft_members};
@@ -39,7 +41,7 @@ use crate::telemetry::Metrics;
 use crate::trail::AccessLog;
 use crate::upgrade::Upgrades;
 use crate::upgrade::peers::{UpgradeClient, UpgradeHandler};
-use crate::{agent, reconciler};
+use crate::{agent, reconciler, scheduler};
 use relupd_core::ids::NodeId;
 use relupd_core::rollout::reconciler::Waits;
 use relupd_core::state::ClusterState;
@@ -252,6 +254,14 @@ impl RunningMember {
             (cluster.clone(), Arc::clone(&releases), waits),
             |(cluster, releases, waits)| reconciler::run(cluster, releases, waits),
         );
+        live.spawn_restarting("scheduler", (cluster.clone(), gossip.views()), |(cluster, gossip)| {
+            scheduler::run(cluster, gossip)
+        });
+        live.spawn_restarting(
+            "spare releases",
+            (cluster.clone(), Arc::clone(&releases)),
+            |(cluster, releases)| fetch_for_spares(cluster, releases),
+        );
         let notifier = Notifier { cluster: cluster.clone(), signer: signer.clone(), gossip: gossip.views() };
         live.spawn_restarting("notifier", notifier, Notifier::run);
         let (loops, redirect_loops) = watch::channel(Vec::new());
@@ -298,10 +308,12 @@ impl RunningMember {
             gossip: gossip.views(),
             metrics: daemon.metrics.clone(),
         };
-        let host = Arc::new(HostContext::new(node, monitoring, bus, contact, open, troubles, inspected));
+        let host = HostContext::new(node, monitoring, bus, contact, open, troubles, inspected);
+        let host = Arc::new(host.until_removed(removed.clone()));
         let queries = QueryRouter::new(cluster.me(), host.clone(), peers, access.clone());
         transport.register(Protocol::Apps, Arc::new(queries.clone()));
         live.spawn_restarting("rollout tasks", Arc::clone(&host), run_tasks);
+        live.spawn_restarting("scheduled runs", Arc::clone(&host), run_schedules);
         live.spawn_restarting("metering", (Arc::clone(&host), daemon.metrics.clone()), |(host, metrics)| {
             meter_apps(host, metrics)
         });

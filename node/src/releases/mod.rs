@@ -218,6 +218,13 @@ impl NodeReleases {
         Ok(self.store.require_free_space(coming + tree + LEFT_FREE).await?)
     }
 
+    /// Fetches a release into the store, if it fits.
+    pub(crate) async fn keep_copy(&self, release: &ReleaseId) -> Result<(), AnyError> {
+        self.require_free_space(release, None).await?;
+        self.fetched(release).await?;
+        Ok(())
+    }
+
     /// Stages a verified tree of the release, under `directory` if given. Missing files are fetched from other nodes.
     pub(crate) async fn stage(
         &self,

@@ -4,7 +4,7 @@ pub use relupd_core::clock::Monotonic;
 
 use jiff::Timestamp;
 use std::sync::LazyLock;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 static START: LazyLock<Instant> = LazyLock::new(instant);
 
@@ -17,6 +17,13 @@ fn instant() -> Instant {
 pub fn monotonic() -> Monotonic {
     let start = *START;
     Monotonic::from_start(instant().saturating_duration_since(start))
+}
+
+/// The time since the host booted, including any suspension. Unlike [`monotonic`], all of its processes agree on it.
+#[must_use]
+pub fn uptime() -> Duration {
+    let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    Duration::try_from(now).expect("an uptime is not negative")
 }
 
 /// Sleeps until `deadline`, or forever if there is none.

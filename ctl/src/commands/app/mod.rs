@@ -159,6 +159,9 @@ pub(crate) enum DaemonCommand {
     Start {
         /// Name of the app
         app: String,
+        /// Start an app with `instances = 1` although the quorum is lost; it must not be running anywhere else
+        #[arg(long)]
+        without_lease: bool,
     },
     /// Perform a rolling restart of an app
     ///
@@ -365,10 +368,7 @@ pub(crate) async fn run(command: DaemonCommand, scope: &Scope) -> anyhow::Result
         DaemonCommand::Run(arguments) => return one_off::run(arguments, &session, scope).await,
         DaemonCommand::Secret(command) => secret::run(command, &session, scope).await?,
         DaemonCommand::Certificate(command) => certificate::run(command, &session).await?,
-        DaemonCommand::Start { app } => {
-            let started = answer(apps.start_app(v1::StartAppRequest { name: app }).await)?;
-            print_request(&session, &present(started.app)?, "start")?;
-        }
+        DaemonCommand::Start { app, without_lease } => start(&session, app, without_lease).await?,
         DaemonCommand::Restart(RestartArgs {
             app,
             run_tasks,
@@ -446,6 +446,17 @@ async fn apply(session: &Session, scope: &Scope, file: &Path, mut consent: Conse
             "run `relupctl deploy` in its project, or push a release and run `relupctl plan {name} VERSION`"
         ));
     }
+    Ok(())
+}
+
+async fn start(session: &Session, name: String, without_lease: bool) -> anyhow::Result<()> {
+    let started = answer(session.apps().start_app(v1::StartAppRequest { name, without_lease }).await)?;
+    let app = present(started.app)?;
+    if !without_lease {
+        return print_request(session, &app, "start");
+    }
+    session.format.print(&app, |app| format!("app {} started without a lease", app.name))?;
+    session.format.note("it gets its lease back with the quorum, and does not start again after a reboot");
     Ok(())
 }
 

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio_stream::StreamExt as _;
 
 pub(super) const LAYOUT: &[&str] =
-    &["app", "charts", "failures", "instances", "history", "errors", "logs", "peers", "audit"];
+    &["app", "charts", "failures", "instances", "schedules", "history", "errors", "logs", "peers", "audit"];
 
 const REVISIONS: usize = 10;
 const LOG_LINES: usize = 300;
@@ -89,6 +89,8 @@ pub(super) async fn show(feed: &Feed, name: &str) -> anyhow::Result<()> {
     let instances = feed.section("instances", Refresh::Live, async || {
         Ok(InstanceCards::query(feed, name, &latest).await?.render()?)
     });
+    let schedules =
+        feed.section("schedules", Refresh::Seconds(5), async || super::schedules::section(feed, name).await);
     let mut diffs = BTreeMap::new();
     let history =
         feed.section("history", Refresh::Seconds(2), async || history(feed, name, &mut diffs).await);
@@ -125,6 +127,7 @@ pub(super) async fn show(feed: &Feed, name: &str) -> anyhow::Result<()> {
         charts,
         failed_requests,
         instances,
+        schedules,
         history,
         errors,
         logs,

@@ -3,6 +3,7 @@
 mod app;
 mod overview;
 mod rollout;
+mod schedules;
 mod visitors;
 
 use super::feed::{Browser, Feed, send};

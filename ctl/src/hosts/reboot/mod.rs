@@ -78,7 +78,8 @@ async fn drain(host: &mut RebootHost, allow_downtime: bool, session: &Session) -
     let apps = affected_apps(slice::from_ref(&node), session).await?;
     // The operator has accepted the downtime of an app with one host before the first reboot.
     let downtimes = apps.iter().filter_map(|app| Some((app, app.status.downtime_without(&node.id)?)));
-    let (accepted, new): (Vec<_>, Vec<_>) = downtimes.partition(|(_, why)| *why == Downtime::OnlyHost);
+    let (accepted, new): (Vec<_>, Vec<_>) =
+        downtimes.partition(|(_, why)| matches!(why, Downtime::OnlyHost | Downtime::Moves));
     if !allow_downtime && let Some((app, why)) = new.first() {
         let risk = Risk::new(RiskKind::Downtime, format!("a reboot {}", why.harm(&app.status.name)));
         return Err(refusal(Risks::of([risk]).found, "it was not rebooted"));
@@ -111,6 +112,7 @@ fn keeps_apps(apps: &[AffectedApp]) -> bool {
 
 fn lacks_failover(app: &AffectedApp) -> bool {
     app.spec.is_behind_proxy()
+        && app.status.spare_nodes.is_empty()
         && (!(app.spec.has_failover() || app.status.failover) || app.status.instances.len() == 1)
 }
 
@@ -128,8 +130,13 @@ pub(crate) fn harms(apps: &[AffectedApp], node: &v1::Node) -> Vec<String> {
     let mut harms = Vec::new();
     for app in &apps {
         let name = &app.status.name;
-        if app.status.downtime_without(&node.id) == Some(Downtime::OnlyHost) {
+        let downtime = app.status.downtime_without(&node.id);
+        if downtime == Some(Downtime::OnlyHost) {
             harms.push(format!("{name} has only one host, so it is down while that reboots"));
+        } else if downtime == Some(Downtime::Moves) {
+            harms.push(format!(
+                "{name} has only one instance, so it is down until another host has started it"
+            ));
         } else if lacks_failover(app) && !has_stop_hook(app) && !keeps_apps(&apps) {
             let host = &node.name;
             harms.push(format!("{name} has no failover, so it may lose requests while {host} drains"));

@@ -141,6 +141,8 @@ pub enum WaitingFor {
     Order,
     /// Permission to take the app down (see `Turn`).
     Turn,
+    /// The lease of an app with `instances = 1`, or its release.
+    Lease,
     Health,
     /// A health result for the version that a rollback restored.
     Recovery,
@@ -221,6 +223,24 @@ impl Attempt {
 }
 
 impl Effect {
+    /// Whether it may start a VM.
+    #[must_use]
+    pub const fn may_start(&self) -> bool {
+        match self {
+            Self::Install { .. }
+            | Self::RollBack { .. }
+            | Self::Repair { .. }
+            | Self::Replace { .. }
+            | Self::Start => true,
+            Self::Commit { .. }
+            | Self::HandOver { .. }
+            | Self::SwapSlots
+            | Self::EndOld
+            | Self::Stop
+            | Self::Retire { .. } => false,
+        }
+    }
+
     /// Whether an order from the cluster caused this effect. An orphan's rollback has no leader to confirm it.
     #[must_use]
     pub const fn is_by_order(&self) -> bool {

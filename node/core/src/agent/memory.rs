@@ -95,6 +95,8 @@ pub struct Memory {
     pub retired: bool,
     /// The last report that the cluster accepted or permanently rejected.
     pub answered: Option<Report>,
+    /// The host was not allowed to run the app at some time during this order.
+    pub has_lacked_lease: bool,
 }
 
 impl Memory {

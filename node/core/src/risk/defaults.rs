@@ -82,6 +82,20 @@ impl Risk {
         })
     }
 
+    /// The risk of removing an unreachable node that has a lease without an end.
+    #[must_use]
+    pub fn starts_second_instance(state: &ClusterState, node: &NodeRecord) -> Option<Self> {
+        let apps = state.apps.values().filter(|app| app.placement.is_held_indefinitely_by(node.id));
+        let names = Vec::from_iter(apps.map(|app| app.name().as_str())).join(", ");
+        (!names.is_empty()).then(|| {
+            let what = message!(
+                "{} may still be running {names}, which would start on another host too", node.name;
+                hint: "make sure that the host is off, and stays off"
+            );
+            Self::new(RiskKind::SecondInstance, what)
+        })
+    }
+
     /// The risk of a hot upgrade in an app whose spec has not decided between old state and a restart.
     #[must_use]
     pub fn keeps_state(holders: &str) -> Self {

@@ -73,6 +73,8 @@ kinds! {
     Downtime = "downtime", ALLOW_DOWNTIME;
     /// An app loses the host with its data, or gets hosts that may lack it.
     LocalData = "local-data", FORCE;
+    /// An app with `instances = 1` moves away from a host that may still be running it.
+    SecondInstance = "second-instance", FORCE;
     /// A hot upgrade may keep old state, and the spec has not decided whether that is better than a restart.
     KeepsState = "keeps-state", FORCE;
     /// The default of `keep` deletes releases from before format 16.

@@ -190,7 +190,7 @@ mod tests {
 
     fn plan(purpose: Purpose, to: &str, spec: Option<&str>) -> Plan {
         let spec = spec.map(|lines| crate::spec::parse(&format!("name = 'shop'\n{lines}")).unwrap());
-        let proposal = spec.map(|spec| Arc::new(Proposal { spec, method: None, lifts: None }));
+        let proposal = spec.map(|spec| Arc::new(Proposal::of(spec)));
         let sample = Plan::clone(&rollout(Phase::Completed, [Step::Committed]).plan);
         Plan { purpose, to: revision(to), proposal, ..sample }
     }

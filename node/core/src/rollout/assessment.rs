@@ -150,6 +150,11 @@ pub enum Waiting {
     Secrets {
         node: NodeId,
     },
+    /// The node cannot start the only instance until it has the lease, and these nodes no longer do.
+    Lease {
+        node: NodeId,
+        holders: Vec<NodeId>,
+    },
     /// The node is running this task. The durations refer to the whole rollout.
     Task {
         node: NodeId,
@@ -276,6 +281,7 @@ impl Waiting {
             | Self::Reinstalling { node, .. }
             | Self::Turn { node, .. }
             | Self::Secrets { node }
+            | Self::Lease { node, .. }
             | Self::Task { node, .. }
             | Self::TaskNodeUnreachable { node, .. }
             | Self::TaskUnknown { node, .. }

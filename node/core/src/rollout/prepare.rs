@@ -6,6 +6,7 @@ use super::{failing, quorum, tasks, unreachable};
 use crate::driver::{Check, CheckResult, Running};
 use crate::format::FactOrText;
 use crate::ids::NodeId;
+use crate::lease::EXPIRES_AFTER;
 use crate::spec::{AlreadyUnhealthy, MethodPolicy, Unreachable};
 use crate::state::app::Order;
 use crate::state::command::Decision;
@@ -102,6 +103,9 @@ fn readiness(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Readines
                 })
                 .collect(),
         ),
+        Step::Prepared { .. } if view.app.is_singleton() && !view.app.placement.is_sole_holder(node) => {
+            await_lease(view, node)
+        }
         Step::Prepared { .. } if progress.failing.is_some() => Readiness::Ready,
         Step::Prepared { .. } if failing_first && let Some(mark) = failing::mark(view, node, progress) => {
             Readiness::Leave(mark)
@@ -128,6 +132,14 @@ fn readiness(view: &View<'_>, node: NodeId, progress: &NodeProgress) -> Readines
         | Step::Reverting { .. }
         | Step::Reverted { .. }
         | Step::RevertFailed { .. } => Readiness::Ready,
+    }
+}
+
+fn await_lease(view: &View<'_>, node: NodeId) -> Readiness {
+    let holders = view.app.placement.leases.keys().copied().filter(|holder| *holder != node).collect();
+    match view.stalled_for(node) < view.rollout.spec.upgrade.progress_deadline + EXPIRES_AFTER {
+        true => Readiness::Wait(Waiting::Lease { node, holders }),
+        false => Readiness::Refuse(vec![refusal(Some(node), "lease", NotReady::NoLease)]),
     }
 }
 

@@ -7,6 +7,7 @@ use super::memory::MemoryMax;
 use super::min_healthy::MinHealthy;
 use super::programs::Programs;
 use super::reference::Reference;
+use super::schedules::Schedule;
 use super::upgrade::UpgradePolicy;
 use crate::ids::{AppName, ReleaseName};
 use crate::state::actor::Actor;
@@ -26,6 +27,9 @@ pub struct AppSpec {
     /// `nodes.data`. `None` leaves it to relupd.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<DataLayout>,
+    /// On how many of the matching nodes it runs. `None` is all of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instances: Option<u32>,
     /// The release root on each node. May use node variables.
     pub root: String,
     pub driver: DriverKind,
@@ -45,6 +49,8 @@ pub struct AppSpec {
     pub paths: Box<Paths>,
     #[serde(default, skip_serializing_if = "Programs::is_empty")]
     pub programs: Box<Programs>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub schedules: Vec<Schedule>,
     /// The latest version of each of the app's secrets. Set by the cluster, not by operators.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<String, u64>,
@@ -103,7 +109,7 @@ impl Paths {
 }
 
 /// Top-level keys of a spec.
-const SETTINGS: [&str; 6] = ["name", "release", "root", "user", "driver", "keep"];
+const SETTINGS: [&str; 7] = ["name", "release", "root", "user", "driver", "keep", "instances"];
 
 pub(crate) const DEFAULT_STOP_GRACE: Duration = Duration::from_secs(30);
 
@@ -119,6 +125,12 @@ impl AppSpec {
         let overlap =
             self.upgrade.overlap.as_ref().map(|overlap| overlap.drain + self.stop_grace).unwrap_or_default();
         self.upgrade.progress_deadline + self.upgrade.longest_bake() + self.health.start_grace + overlap
+    }
+
+    /// Whether the specs differ in their labels or in their number of instances.
+    #[must_use]
+    pub fn is_placed_unlike(&self, other: &Self) -> bool {
+        self.instances != other.instances || self.placement != other.placement
     }
 
     /// Whether an instance with these settings gets its requests from the proxy.

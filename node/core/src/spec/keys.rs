@@ -8,6 +8,7 @@ use super::https::Acme;
 use super::listen::Listen;
 use super::min_healthy::MinHealthy;
 use super::programs::{Hooks, Task};
+use super::schedules::Schedule;
 use super::upgrade::{AfterLoad, Orphan};
 use crate::checks::CheckId;
 use crate::format::Format;
@@ -62,6 +63,7 @@ pub(super) const KEYS: &[Key] = &[
     key("user", Forbidden, |spec| plain(spec.user.as_deref()?)),
     key("keep", Forbidden, |spec| spec.keep.map_or_else(|| opt_out(spec, DerivedKey::Keep, "all"), plain)),
     key("packages", Forbidden, |spec| list(spec.packages.clone())),
+    key("instances", Forbidden, |spec| plain(spec.instances?)).since(Format::OF_0_7),
     key("nodes.labels", Forbidden, |spec| plain(spec.placement.clone())),
     key("nodes.data", Forbidden, |spec| serialized(spec.data?)).since(Format::OF_0_7),
     key("driver", Forbidden, |spec| match spec.driver {
@@ -77,6 +79,7 @@ pub(super) const KEYS: &[Key] = &[
         true => Some(Value::Array(Vec::new())),
         false => list(spec.programs.tasks.iter().map(task)),
     }),
+    key("schedule", Allowed, |spec| list(spec.schedules.iter().map(schedule))).since(Format::OF_0_7),
     // [service]
     key("service.kind", Forbidden, |spec| plain(if unit(spec).is_some() { "systemd" } else { "child" })),
     key("service.unit", Forbidden, |spec| plain(unit(spec)?)),
@@ -308,6 +311,16 @@ fn task(task: &Task) -> Table {
         ("name", plain(task.name.as_str())),
         ("run", plain(task.run.clone())),
         ("if_unknown", serialized(task.if_unknown)),
+    ])
+}
+
+fn schedule(schedule: &Schedule) -> Table {
+    fields([
+        ("name", plain(schedule.name.as_str())),
+        ("cron", plain(schedule.times.cron.as_str())),
+        ("time_zone", plain(schedule.times.time_zone.as_str())),
+        ("run", plain(schedule.run.clone())),
+        ("timeout", duration(schedule.timeout)),
     ])
 }
 

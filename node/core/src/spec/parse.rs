@@ -12,6 +12,7 @@ use super::min_healthy::min_healthy;
 use super::overlap::check_together;
 use super::programs::programs;
 use super::proxy::proxy;
+use super::schedules::schedules;
 use super::template::{self, check_text};
 use super::upgrade::{
     AfterLoad, AlreadyUnhealthy, ExplicitRefusals, HotPolicy, MethodPolicy, OldCode, OnFailure, Orphan,
@@ -84,6 +85,13 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
     let layouts = [("per-host", Some(DataLayout::PerHost)), ("replicated", Some(DataLayout::Replicated))];
     let data = nodes.choice("data", &layouts, None);
     nodes.finish();
+    let instances = root.has("instances").then_some(root.integer("instances", 1..=MAX_NODES, 1));
+    if instances.is_some() && data.is_some() {
+        root.reject(
+            "instances",
+            "moves the app between hosts, which would leave its `nodes.data` behind; remove one of them",
+        );
+    }
     let (driver, arguments) = driver(root);
     let (service, stop_grace, memory_max) = service(root, name.as_ref(), follows_setup);
     let environment = environment(root);
@@ -102,12 +110,14 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
     let upgrade = upgrade(root);
     let paths = Box::new(Paths { writable: writable(root) });
     let programs = Box::new(programs(root));
+    let schedules = schedules(root);
     let distribution = Box::new(distribution(root, !matches!(driver, Some(DriverKind::Restart { .. }))));
     let spec = AppSpec {
         name: name?,
         release: release?,
         placement,
         data,
+        instances,
         root: release_root.or_else(|| follows_setup.then(String::new))?,
         driver: driver?,
         service: service?,
@@ -119,6 +129,7 @@ fn app(root: &mut Section<'_, '_>) -> Option<AppSpec> {
         upgrade,
         paths,
         programs,
+        schedules,
         secrets: BTreeMap::new(),
         keep,
         distribution,

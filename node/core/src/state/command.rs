@@ -24,6 +24,7 @@ use crate::state::app::https::HttpsChange;
 use crate::state::app::incident::{Incident, VmSession};
 use crate::state::app::late_crash::RepeatedCrash;
 use crate::state::app::listed::DomainChange;
+use crate::state::app::schedule::ScheduleChange;
 use crate::state::app::site::SiteFailure;
 use crate::state::authority::rotation::KeyCommand;
 use crate::state::rollout::harm::Harm;
@@ -37,6 +38,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A log entry: a command, its proposer and a timestamp.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -170,6 +172,38 @@ pub enum Command {
     SetRunning {
         app: AppName,
         running: bool,
+    },
+    /// Chooses the hosts of an app with `instances`, unless its `basis` has changed.
+    PlaceInstances {
+        app: AppName,
+        basis: u64,
+        hosts: BTreeSet<NodeId>,
+        /// The hosts that the app is removed from now, with how long each has been silent.
+        leaving: BTreeMap<NodeId, Duration>,
+    },
+    /// Gives the host a lease with a new number, if its present one has the number `after`.
+    RenewLease {
+        node: NodeId,
+        app: AppName,
+        after: Option<u64>,
+        expires: bool,
+    },
+    /// The host has stopped the instance, and will not start it without a new lease.
+    ReleaseLease {
+        node: NodeId,
+        app: AppName,
+        number: u64,
+    },
+    /// The leader has seen the lease unchanged for so long that its host has stopped the instance.
+    ExpireLease {
+        node: NodeId,
+        app: AppName,
+        number: u64,
+    },
+    ChangeSchedule {
+        app: AppName,
+        name: String,
+        change: Box<ScheduleChange>,
     },
     /// Adds a version of a secret, sealed as in [`SecretVersion`](crate::state::secret::SecretVersion).
     SetSecret {

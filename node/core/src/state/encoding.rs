@@ -24,6 +24,11 @@ impl Command {
             Self::ReportLateCrash { crash, .. } if crash.first_run_of.is_some() => Format::OF_0_7,
             Self::ChangeDomains { .. }
             | Self::SetRunsProxy { .. }
+            | Self::PlaceInstances { .. }
+            | Self::RenewLease { .. }
+            | Self::ReleaseLease { .. }
+            | Self::ExpireLease { .. }
+            | Self::ChangeSchedule { .. }
             | Self::SetGeneratedSecret { .. }
             | Self::ReportData { .. }
             | Self::ReportLostName { .. } => Format::OF_0_7,

@@ -12,6 +12,7 @@ use crate::ids::{AppName, NodeId, ReleaseVersion, RolloutId, TokenId};
 use crate::state::app::https::HttpsEvent;
 use crate::state::app::incident::{Incident, VmSession};
 use crate::state::app::late_crash::RepeatedCrash;
+use crate::state::app::schedule::Trouble;
 use crate::state::app::site::SiteFailure;
 use crate::state::app::spec_trial::SpecRestored;
 use crate::state::authority::rotation::RotationStep;
@@ -112,6 +113,19 @@ pub enum EventDetail {
     /// The app was ordered to run or to stop.
     RunningOrdered {
         running: bool,
+    },
+    /// The leader has chosen these hosts for an app with `instances`.
+    Placed {
+        hosts: Vec<NodeId>,
+    },
+    LeaseExpired,
+    /// An operator has started a run.
+    ScheduleStarted {
+        name: String,
+    },
+    ScheduleTrouble {
+        name: String,
+        trouble: Trouble,
     },
     SecretSet {
         name: String,

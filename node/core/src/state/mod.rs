@@ -94,6 +94,12 @@ pub struct Counters {
     pub rollout: u64,
     pub generation: u64,
     pub event: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub lease: u64,
+}
+
+const fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// The initial state of a cluster: its first node and its CA.
@@ -147,7 +153,7 @@ impl ClusterState {
             plans: BTreeMap::new(),
             rollouts: BTreeMap::new(),
             events: VecDeque::new(),
-            next: Counters { raft_id: 1, plan: 1, rollout: 1, generation: 1, event: 1 },
+            next: Counters { raft_id: 1, plan: 1, rollout: 1, generation: 1, event: 1, lease: 0 },
             recent: VecDeque::new(),
         }
     }

@@ -3,6 +3,7 @@
 use super::actor::Actor;
 use super::command::{Command, Entry};
 use crate::ids::NodeId;
+use crate::state::app::schedule::ScheduleChange;
 use crate::state::authority::rotation::KeyCommand;
 use crate::{Message, bail};
 
@@ -80,8 +81,21 @@ impl Command {
             | Self::ClaimStuckReplacement { node, .. }
             | Self::ReportData { node, .. }
             | Self::ReportLostName { node, .. }
+            | Self::RenewLease { node, .. }
+            | Self::ReleaseLease { node, .. }
             | Self::ReportGone { node, .. } => Source::Node(*node),
             Self::ReportTask(report) => Source::Node(report.node),
+            Self::ChangeSchedule { change, .. } => match **change {
+                ScheduleChange::Claim { node, .. } | ScheduleChange::Report { node, .. } => {
+                    Source::Node(node)
+                }
+                ScheduleChange::Order { firing: None, .. } => Source::Person,
+                ScheduleChange::FollowSpec
+                | ScheduleChange::Order { .. }
+                | ScheduleChange::Reassign { .. }
+                | ScheduleChange::Abandon { .. }
+                | ScheduleChange::Alert(_) => Source::Reconciler,
+            },
             Self::AdmitNode { .. }
             | Self::RenewCertificate { .. }
             | Self::SealAuthorityKey { .. }
@@ -93,6 +107,8 @@ impl Command {
             Self::ChangeHttps { .. }
             | Self::ChangeDomains { .. }
             | Self::Decide { .. }
+            | Self::PlaceInstances { .. }
+            | Self::ExpireLease { .. }
             | Self::ReportDelivery { .. }
             | Self::SetSiteFailure { .. }
             | Self::SetAlerts { .. } => Source::Reconciler,

@@ -317,6 +317,12 @@ pub enum Superseded {
     },
     /// The app is running a different task, or none.
     Task,
+    /// The app has changed since its hosts were chosen.
+    Placement,
+    /// The lease has changed, or is not free.
+    Lease,
+    /// The schedule or its run has changed.
+    Schedule,
     /// The report is not valid for the node's step.
     Report {
         order: Order,

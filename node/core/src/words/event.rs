@@ -2,8 +2,9 @@
 
 use super::alert;
 use super::failure::failure;
-use super::names::{Names, whole_seconds};
+use super::names::{Names, list, whole_seconds};
 use super::rollout::{halt_reason, left_out};
+use super::schedule::schedule_trouble;
 use crate::driver::RollbackStrategy;
 use crate::message::escaped;
 use crate::state::app::Order;
@@ -99,6 +100,12 @@ fn happened(event: &Event, what: &EventDetail, names: &dyn Names) -> String {
         EventDetail::RunningOrdered { running } => {
             format!("app {app}: {} requested", if *running { "start" } else { "stop" })
         }
+        EventDetail::Placed { hosts } => format!("app {app} placed on {}", list(names, hosts)),
+        EventDetail::LeaseExpired => {
+            format!("the lease of app {app} has expired, so its instance has stopped")
+        }
+        EventDetail::ScheduleStarted { name } => format!("schedule {name} of app {app}: run requested"),
+        EventDetail::ScheduleTrouble { name, trouble } => schedule_trouble(&app, name, trouble),
         EventDetail::SecretSet { name } => format!("secret {name} of app {app} set"),
         EventDetail::SecretRemoved { name } => format!("secret {name} of app {app} removed"),
         EventDetail::TaskOrdered { name } => format!("starting task {name}"),

@@ -15,6 +15,7 @@ mod peers;
 mod rejection;
 mod rollout;
 mod safe_point;
+mod schedule;
 mod site;
 mod stale_state;
 
@@ -31,6 +32,7 @@ pub use rollout::{
     because, halt_reason, left_out, refusal, refusal_remedy, unresolved, unresolved_remedy, waiting,
 };
 pub use safe_point::safe_point;
+pub use schedule::{run_failure, schedule_obstacle, schedule_trouble};
 pub use site::{LOST_CONNECTION, site_failure};
 pub use stale_state::stale_state;
 

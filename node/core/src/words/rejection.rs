@@ -320,6 +320,9 @@ fn superseded(late: &Superseded, names: &dyn Names) -> String {
             format!("node {} cannot be ordered to {} in its current step", names.of(*node), order.verb())
         }
         Superseded::Task => "the app is running a different task, or none".to_owned(),
+        Superseded::Placement => "the app has changed since its hosts were chosen".to_owned(),
+        Superseded::Lease => "the lease has changed, or another node has it".to_owned(),
+        Superseded::Schedule => "the schedule or its run has just changed".to_owned(),
         Superseded::Report { order } => {
             format!("the report on the order to {} does not match the node's current step", order.verb())
         }

@@ -40,6 +40,14 @@ pub fn waiting(waiting: &Waiting, names: &dyn Names) -> String {
         Waiting::Secrets { node } => {
             format!("node {}: sealing the app's secrets for this node", names.of(*node))
         }
+        Waiting::Lease { node, holders } if holders.is_empty() => {
+            format!("node {}: taking the lease", names.of(*node))
+        }
+        Waiting::Lease { node, holders } => format!(
+            "node {}: waiting for the lease, which {} keeps until its instance has stopped",
+            names.of(*node),
+            list(names, holders)
+        ),
         Waiting::Task { node, task, waited, deadline } => format!(
             "node {}: running task {task}; the rollout has used {} of its {} deadline",
             names.of(*node),
@@ -188,6 +196,7 @@ pub(super) fn unready(why: &NotReady) -> String {
             format!("{unhealthy} nodes are not known to be healthy, but `max_unavailable` is {limit}")
         }
         NotReady::NoNodesLeft => "all nodes were skipped".to_owned(),
+        NotReady::NoLease => "the node did not get the app's lease in time".to_owned(),
         NotReady::TaskFailed { reason } => reason.clone(),
         NotReady::TaskTooLong { task } => {
             format!("task {task} timed out and is being stopped")
@@ -217,6 +226,7 @@ pub fn refusal_remedy(refusal: &Refusal, rollout: &Rollout, state: &ClusterState
             return incident::unhealthy_remedy(rollout, state);
         }
         NotReady::TooFewHealthy(_) => peers::RESTORE_INSTANCES,
+        NotReady::NoLease => "see which node has the lease in `relupctl status`, then plan again",
         NotReady::NoNodesLeft => "see `relupctl rollout show` for the reasons",
         NotReady::TaskFailed { .. } => {
             "see the task's output in `relupctl rollout show`, fix the cause, then plan again"

@@ -69,7 +69,7 @@ mod tests {
         let failure = Failure::Health { check: "http".to_owned(), reason: "500".to_owned() };
         let reason = HaltReason::NodeFailed { node: node(1), failure: failure.clone() };
         let mut failed = rollout(Phase::Reverted { reason }, [Step::Reverted { by: None }]);
-        let proposal = Proposal { spec: spec(), method: None, lifts: None };
+        let proposal = Proposal::of(spec());
         Arc::make_mut(&mut failed.plan).proposal = Some(Arc::new(proposal));
         let (mut state, to) = (cluster_with(failed.clone()), release("2.0.0"));
         let quarantine = Quarantine {

@@ -22,6 +22,7 @@ mod labels;
 mod late_crashes;
 mod limits;
 mod listed;
+mod once;
 mod packages;
 mod placement;
 mod planning;

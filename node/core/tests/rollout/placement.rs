@@ -77,6 +77,7 @@ pub fn next(world: &World, name: &AppName, number: u64) -> Action {
         liveness: slots.clone(),
         contact_age: Duration::ZERO,
         differs: BTreeSet::new(),
+        has_permit: true,
         now,
     };
     let spec = world.state.apps[name].spec.clone();

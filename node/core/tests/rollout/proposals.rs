@@ -10,7 +10,7 @@ use relupd_core::state::rollout::Proposal;
 use std::collections::BTreeMap;
 
 pub fn propose(world: &mut World, spec: &AppSpec, method: Option<MethodPolicy>) -> Result<PlanId, Rejection> {
-    save(world, Proposal { spec: spec.clone(), method, lifts: None })
+    save(world, Proposal { method, ..Proposal::of(spec.clone()) })
 }
 
 fn save(world: &mut World, proposal: Proposal) -> Result<PlanId, Rejection> {
@@ -85,7 +85,7 @@ fn a_quarantine_is_lifted_when_the_plan_starts() {
     world.run(failing);
     assert!(matches!(propose(&mut world, &spec(), None), Err(Rejection::Quarantined { .. })));
     let lifts = Some(release("0.2.0").manifest);
-    let plan = save(&mut world, Proposal { spec: spec(), method: None, lifts });
+    let plan = save(&mut world, Proposal { lifts, ..Proposal::of(spec()) });
     assert_eq!(world.state.quarantine.len(), 1);
     world.start_plan(plan.unwrap()).unwrap();
     assert!(world.state.quarantine.is_empty());

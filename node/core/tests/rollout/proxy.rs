@@ -75,7 +75,7 @@ fn fixed_ports_and_those_of_two_direct_apps_may_be_equal() {
 #[test]
 fn a_proposal_is_refused_when_it_is_saved_and_when_it_starts() {
     let mut world = World::settled(1, direct());
-    let proposal = Proposal { spec: spec_of("shop", SHOP), method: None, lifts: None };
+    let proposal = Proposal::of(spec_of("shop", SHOP));
     let supposed = world.state.supposing(&proposal).unwrap();
     let draft = plan::draft(&supposed, &app(), &Goal::Version(version("0.2.0"))).unwrap();
     let command = Draft { proposal: Some(proposal.into()), ..draft }.into_command();

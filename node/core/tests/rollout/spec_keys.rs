@@ -118,11 +118,13 @@ const KEYS: &[(&str, &str, &str, Effect)] = &[
 ];
 
 /// Keys that no driver reads. They select the app or its nodes, or are read from the spec that the rollout stores.
-const OF_THE_CLUSTER: [&str; 26] = [
+const OF_THE_CLUSTER: [&str; 28] = [
     "health.min_healthy",
+    "instances",
     "name",
     "nodes.data",
     "nodes.labels",
+    "schedule",
     "upgrade.already_unhealthy",
     "upgrade.bake",
     "upgrade.branches",
@@ -182,7 +184,7 @@ fn every_key_has_a_decision() {
 
 fn effect(applied: &AppSpec, proposed: &AppSpec) -> Effect {
     let world = World::settled(1, applied.clone());
-    let proposal = Proposal { spec: proposed.clone(), method: None, lifts: None };
+    let proposal = Proposal::of(proposed.clone());
     let supposed = match world.state.supposing(&proposal) {
         Err(Rejection::SpecConflict { .. }) => return Locked,
         supposed => supposed.unwrap(),

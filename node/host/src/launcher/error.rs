@@ -22,6 +22,9 @@ pub enum LaunchError {
         "run `relupctl app start {app}`, or `relupctl node undrain NODE` if the node is drained"
     ))]
     Stopped { app: AppName },
+    #[error("{app} has `instances = 1`, and this host lacks the lease")]
+    #[diagnostic(help("relupd starts it on the host that gets the lease; see `relupctl status`"))]
+    NoLease { app: AppName },
     #[error("{app} runs in slot {current}")]
     #[diagnostic(help("run `relupctl app restart {app}` to restart it"))]
     OtherSlot { app: AppName, current: Slot },

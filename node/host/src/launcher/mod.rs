@@ -8,6 +8,7 @@ pub mod back_off;
 pub mod environment;
 pub mod error;
 pub mod exec;
+pub mod guard;
 pub mod jobs;
 pub mod libraries;
 pub mod one_off;

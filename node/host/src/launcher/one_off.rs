@@ -359,7 +359,8 @@ mod tests {
     fn args(home: &Path, number: u64, script: &str) -> RunTaskArgs {
         let id = CommandId::from_parts(number, 1);
         RunTaskArgs {
-            task: TaskArgs { app: "shop".parse().unwrap(), home: home.to_owned(), id },
+            task: TaskArgs { app: "shop".parse().unwrap(), home: home.to_owned(), id, schedule: None },
+            deadline: None,
             host: HostArgs::default(),
             command: ["/bin/sh", "-c", script].map(OsString::from).into(),
         }

@@ -10,6 +10,7 @@ use crate::settings::start::{Environment, HostSnapshot};
 use relupd_core::agent::task::Trace;
 use relupd_core::ids::{AppName, CommandId};
 use relupd_core::state::rollout::task::{Printed, TaskEnd};
+use relupd_sys::clock::uptime;
 use relupd_sys::durable;
 use rustix::io::FdFlags;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -58,6 +59,9 @@ pub struct TaskArgs {
     /// The ID of the request to run the task
     #[arg(long)]
     pub id: CommandId,
+    /// The schedule that it is a run of
+    #[arg(long, value_name = "NAME")]
+    pub schedule: Option<String>,
 }
 
 /// Selects the task's host variables, if the daemon cannot read them.
@@ -91,6 +95,9 @@ pub struct RunTaskArgs {
     pub task: TaskArgs,
     #[command(flatten)]
     pub host: HostArgs,
+    /// The host's uptime at which to stop it, in milliseconds
+    #[arg(long)]
+    pub deadline: Option<u64>,
     #[arg(last = true, required = true)]
     pub command: Vec<OsString>,
 }
@@ -134,8 +141,11 @@ pub(super) struct Files {
 }
 
 impl Files {
+    /// Each schedule has a directory, so that its runs never displace the result of another run, or of a task.
     fn of(args: &TaskArgs) -> Self {
-        Self { home: args.home.clone(), directory: args.home.join(PRIVATE).join(TASKS), id: args.id }
+        let mut directory = args.home.join(PRIVATE).join(TASKS);
+        directory.extend(args.schedule.as_ref().map(|name| format!("schedule-{name}")));
+        Self { home: args.home.clone(), directory, id: args.id }
     }
 
     pub(super) fn path(&self, what: &str) -> PathBuf {
@@ -255,6 +265,10 @@ pub(super) fn spawn(
 }
 
 fn start(args: &RunTaskArgs, files: &Files, lock: &File, temporary: &Path) -> Result<TaskEnd, LaunchError> {
+    let overrun = || uptime().checked_sub(Duration::from_millis(args.deadline?));
+    if overrun().is_some() {
+        return Err(refused("its time limit passed before it could start"));
+    }
     let open_log = || files.open("log").map_err(unreadable);
     let log = open_log()?;
     let mut child =
@@ -265,15 +279,22 @@ fn start(args: &RunTaskArgs, files: &Files, lock: &File, temporary: &Path) -> Re
     let leader = process::stat(child.id()).ok().flatten().map(|stat| stat.identity());
     let leader = leader.map(|leader| format!("{} {}", leader.pid, leader.start_time)).unwrap_or_default();
     std::fs::write(&group, leader).map_err(|source| io_error("write", &group, source))?;
+    let mut is_stopped = false;
     loop {
         if let Some(status) =
             child.try_wait().map_err(|source| io_error("wait for", Path::new(program), source))?
         {
-            if !status.success() {
-                // A failed task's background processes would otherwise run during the next attempt.
+            if !status.success() || args.deadline.is_some() {
+                // Its background processes would otherwise run during the next attempt, or beyond the deadline.
                 let _none_left = kill_process_group(Pid::from_child(&child), Signal::KILL);
             }
-            return Ok(judge(status));
+            // A VM exits with 0 on SIGTERM, which must not count as a success.
+            return if is_stopped { Err(refused("it exceeded its time limit")) } else { Ok(judge(status)) };
+        }
+        if let Some(overrun) = overrun().filter(|overrun| !is_stopped || *overrun >= GRACE) {
+            let signal = if overrun < GRACE { Signal::TERM } else { Signal::KILL };
+            let _ended = kill_process_group(Pid::from_child(&child), signal);
+            is_stopped = true;
         }
         if log.metadata().is_ok_and(|log| log.len() > MAX_LOG) {
             // The task appends, so its output continues at the start of the file.
@@ -389,10 +410,23 @@ mod tests {
                 app: "shop".parse().unwrap(),
                 home: root.to_owned(),
                 id: CommandId::from_parts(1, 1),
+                schedule: None,
             },
             host: HostArgs::default(),
+            deadline: None,
             command: ["/bin/sh", "-c", script].map(OsString::from).into(),
         }
+    }
+
+    #[test]
+    fn a_run_fails_at_its_deadline_even_if_it_then_exits_with_zero() {
+        let home = tempfile::tempdir().unwrap();
+        let deadline = u64::try_from(uptime().as_millis()).unwrap() + 300;
+        let args =
+            RunTaskArgs { deadline: Some(deadline), ..args(home.path(), "trap 'exit 0' TERM; sleep 600") };
+        run(&args).unwrap();
+        let end = Files::of(&args.task).end().unwrap();
+        assert!(matches!(&end, Some(TaskEnd::Failed { reason }) if reason.contains("time limit")), "{end:?}");
     }
 
     #[test]

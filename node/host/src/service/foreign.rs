@@ -283,11 +283,12 @@ pub async fn stop(found: &ForeignProcess, grace: Duration) -> Result<(), StopErr
     }
 }
 
-/// The descendants, such as port programs. Excludes epmd, which also serves other VMs.
+/// The descendants, such as port programs. Excludes epmd, which also serves other VMs, and the caller.
 fn started_by(pid: u32) -> io::Result<Vec<Process>> {
     let all = process::all()?;
     let parents = parents(&all);
-    let started = all.iter().filter(|stat| stat.pid != pid && descends(stat.pid, pid, &parents));
+    let is_other = |stat: &Stat| stat.pid != pid && stat.pid != std::process::id();
+    let started = all.iter().filter(|stat| is_other(stat) && descends(stat.pid, pid, &parents));
     let opened =
         started.filter(|stat| !process::is_epmd(stat.pid)).map(|stat| Process::open(stat.identity()));
     opened.filter_map(Result::transpose).collect()

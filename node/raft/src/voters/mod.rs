@@ -42,6 +42,8 @@ pub struct RaftNode {
     pub removed: bool,
     /// It may be shut down soon, so others should vote and lead.
     pub drained: bool,
+    /// It runs something that relies on there being one voter, and has to adapt before the cluster grows.
+    pub delays_growth: bool,
 }
 
 /// How the leader sees another member.
@@ -315,6 +317,9 @@ impl VoterInput {
     }
 
     fn wanted(&self) -> usize {
+        if self.membership.voters.len() < 3 && self.nodes.iter().any(|node| node.delays_growth) {
+            return 1;
+        }
         wanted_voters(self.staying().count(), self.settings.max_voters)
     }
 

@@ -9,7 +9,10 @@ fn input(nodes: &[u64], voters: &[u64], learners: &[u64]) -> VoterInput {
     let peers = voters.iter().chain(learners).skip(1);
     VoterInput {
         leader: RaftId(voters[0]),
-        nodes: nodes.iter().map(|id| RaftNode { id: RaftId(*id), removed: false, drained: false }).collect(),
+        nodes: nodes
+            .iter()
+            .map(|id| RaftNode { id: RaftId(*id), removed: false, drained: false, delays_growth: false })
+            .collect(),
         membership: RaftMembership {
             voters: set(voters),
             learners: set(learners),
@@ -278,7 +281,12 @@ fn any_input() -> impl Strategy<Value = VoterInput> {
         made.leader = RaftId(leader as u64 % nodes.len() as u64 + 1);
         for (id, (place, removed, silent, caught_up, drained)) in (1..).map(RaftId).zip(nodes) {
             let is_leader = id == made.leader;
-            made.nodes.push(RaftNode { id, removed: removed && place % 2 == 0, drained });
+            made.nodes.push(RaftNode {
+                id,
+                removed: removed && place % 2 == 0,
+                drained,
+                delays_growth: false,
+            });
             match place {
                 _ if is_leader => made.membership.voters.extend([id]),
                 0 | 1 => made.membership.voters.extend([id]),

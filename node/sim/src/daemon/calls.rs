@@ -23,6 +23,11 @@ pub enum Caller {
     Upkeep,
     /// The task of this app.
     Task(AppName),
+    /// The lease keeper of this app.
+    Lease(AppName),
+    Scheduler,
+    /// A run of a schedule.
+    Run,
     /// With the client's number.
     Operator(u64),
 }

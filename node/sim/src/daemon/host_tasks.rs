@@ -1,4 +1,4 @@
-//! The tasks of rollouts that a host has started.
+//! The tasks of rollouts and the runs of schedules that a host has started.
 
 use relupd_core::agent::task::Trace;
 use relupd_core::ids::{AppName, CommandId};
@@ -25,6 +25,11 @@ impl HostTasks {
     pub fn running(&self, app: &AppName, now: Duration) -> Option<CommandId> {
         let id = self.notes.get(app)?;
         self.runs.get(id).filter(|(ends_at, _)| *ends_at > now).map(|_| *id)
+    }
+
+    #[must_use]
+    pub fn is_running(&self, id: CommandId, now: Duration) -> bool {
+        self.trace(id, now) == Trace::Running
     }
 
     pub(super) fn trace(&self, id: CommandId, now: Duration) -> Trace {

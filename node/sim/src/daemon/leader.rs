@@ -3,8 +3,11 @@
 use super::calls::{CallResult, Caller};
 use super::context::{Context, PROPOSE_TIMEOUT};
 use super::output::CallId;
+use jiff::tz::TimeZone;
 use relupd::cluster::{raft_members, silence};
+use relupd_core::rollout::UNREACHABLE_AFTER;
 use relupd_core::rollout::reconciler::{self, Reconciler};
+use relupd_core::scheduler::{Outlook, REVIEW_EVERY, Scheduler, has_work};
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
 use relupd_raft::voter_keeper::{VoterAction, VoterKeeper};
@@ -61,6 +64,46 @@ impl ReconcilerLoop {
 
     pub(super) fn next_due(&self) -> Option<Monotonic> {
         if self.call.is_some() { None } else { self.work.as_ref()?.due() }
+    }
+}
+
+/// Runs the scheduler while this daemon leads.
+#[derive(Default)]
+pub(super) struct SchedulerLoop {
+    /// With the time of its next review.
+    work: Option<(Scheduler, Monotonic)>,
+    calls: Vec<CallId>,
+}
+
+impl SchedulerLoop {
+    pub(super) fn step(&mut self, state: &ClusterState, context: &mut Context<'_>) {
+        if !context.member.leadership().is_self || !has_work(state) {
+            self.work = None;
+            return;
+        }
+        let now = context.now;
+        let (scheduler, due) = self.work.get_or_insert_default();
+        if now < *due || !self.calls.is_empty() {
+            return;
+        }
+        *due = now + REVIEW_EVERY;
+        let silence = silence(&context.member.status(), context.me, state, now);
+        let reachable = silence.iter().filter(|(_, silent)| **silent < UNREACHABLE_AFTER);
+        let free_memory = &reachable.map(|(node, _)| (*node, 0)).collect();
+        let zones = &|_: &str| Some(TimeZone::UTC);
+        for command in scheduler
+            .review(state, &Outlook { silence: &silence, free_memory, zones, now, wall: context.wall() })
+        {
+            self.calls.push(context.propose_as(Caller::Scheduler, Actor::Reconciler(context.me), command));
+        }
+    }
+
+    pub(super) fn answered(&mut self, id: CallId) {
+        self.calls.retain(|call| *call != id);
+    }
+
+    pub(super) fn next_due(&self) -> Option<Monotonic> {
+        self.work.as_ref().filter(|_| self.calls.is_empty()).map(|(_, due)| *due)
     }
 }
 

@@ -6,9 +6,11 @@ pub mod calls;
 pub mod context;
 pub mod host_tasks;
 mod leader;
+mod leases;
 mod output;
 mod peers;
 mod rounds;
+mod runs;
 mod tasks;
 mod upkeep;
 
@@ -27,7 +29,8 @@ use agent::Agent;
 use bytes::Bytes;
 use calls::{Caller, Calls};
 use context::{Context, LastContact, NodeFiles};
-use leader::{ReconcilerLoop, VoterLoop};
+use leader::{ReconcilerLoop, SchedulerLoop, VoterLoop};
+use leases::LeaseLoop;
 use peers::PeerAccess;
 use raft::eraftpb::Message;
 use relupd::agent::ledger_file;
@@ -44,6 +47,7 @@ use relupd_raft::Storage;
 use relupd_raft::stepped::SteppedMember;
 use relupd_raft::voters::VoterSettings;
 use relupd_sys::clock::Monotonic;
+use runs::RunLoop;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -105,6 +109,9 @@ pub struct Daemon {
     reconciler: ReconcilerLoop,
     voters_loop: VoterLoop,
     tasks_loop: TaskLoop,
+    scheduler: SchedulerLoop,
+    leases: LeaseLoop,
+    runs: RunLoop,
     upkeep: UpkeepLoop,
     contact: LastContact,
     contact_call: Option<CallId>,
@@ -171,6 +178,9 @@ impl Daemon {
             reconciler: ReconcilerLoop::default(),
             voters_loop: VoterLoop::default(),
             tasks_loop: TaskLoop::default(),
+            scheduler: SchedulerLoop::default(),
+            leases: LeaseLoop::default(),
+            runs: RunLoop::default(),
             contact: LastContact { last: begin },
             contact_call: None,
             contact_read_at: None,
@@ -314,6 +324,9 @@ impl Daemon {
             reconciler: &mut self.reconciler,
             voters_loop: &mut self.voters_loop,
             tasks_loop: &mut self.tasks_loop,
+            scheduler: &mut self.scheduler,
+            leases: &mut self.leases,
+            runs: &mut self.runs,
             upkeep: &mut self.upkeep,
             contact_call: &mut self.contact_call,
             contact_read_at: &mut self.contact_read_at,
@@ -375,6 +388,9 @@ struct Parts<'a> {
     reconciler: &'a mut ReconcilerLoop,
     voters_loop: &'a mut VoterLoop,
     tasks_loop: &'a mut TaskLoop,
+    scheduler: &'a mut SchedulerLoop,
+    leases: &'a mut LeaseLoop,
+    runs: &'a mut RunLoop,
     upkeep: &'a mut UpkeepLoop,
     contact_call: &'a mut Option<CallId>,
     contact_read_at: &'a mut Option<Monotonic>,

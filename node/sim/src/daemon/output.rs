@@ -6,6 +6,7 @@ use bytes::Bytes;
 use raft::eraftpb::Message;
 use relupd_core::ids::{AppName, CommandId, RaftId};
 use relupd_core::state::Outcome;
+use relupd_core::state::app::schedule::Run;
 use std::time::Duration;
 
 /// Unique within one run of a daemon.
@@ -30,6 +31,8 @@ pub enum DaemonOutput {
     Declined { app: AppName },
     /// A task starts on this host.
     RunsTask { app: AppName, task: CommandId },
+    /// A run of the app's schedule starts on this host.
+    StartsRun { app: AppName, run: Box<Run> },
     /// An agent is about to report to the cluster.
     Reports(Box<promises::AgentReport>),
     /// A proposer learned the outcome of its command.

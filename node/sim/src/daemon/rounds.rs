@@ -68,8 +68,15 @@ impl Daemon {
     fn work_due(&self, state: &ClusterState) -> Option<Monotonic> {
         let contact =
             contact_due(self.contact_read_at, state, self.me).filter(|_| self.contact_call.is_none());
-        let loops =
-            [self.reconciler.next_due(), self.voters_loop.next_due(), self.tasks_loop.next_due(), contact];
+        let loops = [
+            self.reconciler.next_due(),
+            self.voters_loop.next_due(),
+            self.tasks_loop.next_due(),
+            self.scheduler.next_due(),
+            self.leases.next_due(),
+            self.runs.next_due(),
+            contact,
+        ];
         self.agents.values().filter_map(Agent::next_due).chain(loops.into_iter().flatten()).min()
     }
 
@@ -84,6 +91,7 @@ impl Daemon {
             self.dispatch(id, caller, answer, &state, now, access);
         }
         let (mut context, parts) = self.context(now, access);
+        parts.leases.step(&state, parts.voter_settings.max_voters, &mut context);
         for agent in parts.agents.values_mut() {
             agent.step(&state, &mut context);
         }
@@ -93,6 +101,8 @@ impl Daemon {
         parts.voters_loop.step(&state, parts.voter_settings, &mut context);
         if state.is_live() {
             parts.tasks_loop.step(&state, &mut context);
+            parts.scheduler.step(&state, &mut context);
+            parts.runs.step(&state, &mut context);
         }
         let is_due = contact_due(*parts.contact_read_at, &state, context.me).is_none_or(|due| local >= due);
         if parts.contact_call.is_none() && is_due {
@@ -124,6 +134,9 @@ impl Daemon {
             Caller::Reconciler => parts.reconciler.answered(id, answer, &context),
             Caller::Voters => parts.voters_loop.answered(id, context.now),
             Caller::Task(app) => parts.tasks_loop.answered(&app, id, &answer, context.now),
+            Caller::Lease(app) => parts.leases.answered(&app, id, &answer, &mut context),
+            Caller::Scheduler => parts.scheduler.answered(id),
+            Caller::Run => parts.runs.answered(id),
             Caller::Contact => {
                 if let CallResult::Read { asked } = answer {
                     context.contact.proved(asked);

@@ -170,6 +170,7 @@ impl SimulatedApp {
         self.daemon_died(now);
         let mut state = self.state.borrow_mut();
         (state.process, state.other) = (ProcessState::None, ProcessState::None);
+        state.lose_permit();
         state.slots = Slots::default();
         state.restarts_at = None;
         state.disk.trial = FileContent::Absent;

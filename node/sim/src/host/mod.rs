@@ -11,6 +11,7 @@ mod driver;
 mod fault;
 mod files;
 mod health;
+mod lease;
 mod operation;
 mod proxy;
 mod release;

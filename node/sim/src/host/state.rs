@@ -4,6 +4,7 @@
 use super::catalog::Catalog;
 use super::change::{ChangeCause, ChangedVersion, VersionChange};
 use super::disk::{Disk, FileContent, VersionFiles};
+use super::lease::HostLease;
 use super::operation::{HostEvent, OperationId};
 use super::proxy::AppProxy;
 use super::release::{BootBehaviour, HealthBehaviour, RelupBehaviour};
@@ -69,6 +70,7 @@ pub(super) struct HostState {
     pub idle_at: Duration,
     pub link: VmLink,
     pub proxy: AppProxy,
+    pub lease: HostLease,
     /// Whether the service manager is asked to keep it running.
     pub wanted: bool,
     pub starts: u32,
@@ -121,6 +123,7 @@ impl HostState {
             idle_at: Duration::ZERO,
             link: VmLink { daemon_up: false, dials_at: None, connected: None, known: Liveness::Unknown },
             proxy: AppProxy::default(),
+            lease: HostLease::default(),
             wanted: false,
             starts: 0,
             restarts_at: None,
@@ -199,6 +202,7 @@ impl HostState {
             self.restarts_at,
             self.link.dials_at,
             self.proxy.next_due(),
+            self.guard_due(),
         ])
     }
 
@@ -207,10 +211,12 @@ impl HostState {
         while self.alarms.first().is_some_and(|alarm| *alarm <= self.now) {
             self.alarms.pop_first();
         }
+        self.tick_guard();
         self.tick_process();
         if self.old_ends_at().is_some_and(|at| at <= self.now) {
             self.other = ProcessState::None;
         }
+        self.end_guard();
         if self.restarts_at.is_some_and(|at| at <= self.now) {
             self.restarts_at = None;
             if matches!(self.process, ProcessState::None) && self.wanted {
@@ -279,6 +285,9 @@ impl HostState {
 
     /// Starts the version that the files name. Without one, the process exits immediately.
     pub(super) fn boot(&mut self, cause: ChangeCause) {
+        if !self.admit() {
+            return;
+        }
         self.starts += 1;
         match self.disk.boots_into().cloned() {
             None => self.process_ended(),
@@ -344,6 +353,7 @@ impl HostState {
 
     pub(super) fn process_ended(&mut self) {
         self.process = ProcessState::None;
+        self.end_guard();
         self.disconnect(Liveness::Down);
         if self.wanted && self.setup.manager == ServiceManager::Restarts && self.starts < START_LIMIT {
             self.restarts_at = Some(self.now + self.delay(200, 2000));

@@ -1,4 +1,4 @@
-//! Checks for the promises S1 to S22. Each is a function whose name states the promise. They compare replicated states,
+//! Checks for the promises S1 to S24. Each is a function whose name states the promise. They compare replicated states,
 //! the true state of hosts, and history. [`Auditor`] keeps the history and calls each check whenever its promise could
 //! have been broken.
 
@@ -10,6 +10,7 @@ mod ground_truth;
 mod in_flight;
 mod incidents;
 mod methods;
+mod once;
 mod proxy;
 mod replicas;
 mod rollouts;
@@ -29,6 +30,7 @@ pub use clusters::an_instance_is_not_replaced_during_its_upgrade;
 pub use gates::{GateEvidence, a_gate_fails_a_new_release_that_crashes_and_no_other};
 pub use ground_truth::GroundTruth;
 pub use in_flight::{an_effect_does_not_outlast_a_newer_order, an_effect_has_half_a_minute_to_end};
+pub use once::{Firings, Singletons};
 pub use proxy::should_run;
 pub use replicas::{
     ContactAttempt, a_revoked_peer_changes_nothing_and_learns_nothing, acks_and_votes_are_on_disk,

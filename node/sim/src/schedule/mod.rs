@@ -4,6 +4,7 @@
 mod deploys;
 mod entry;
 mod faults;
+mod outages;
 
 pub use entry::{SPARE_HOSTS, ScheduleEntry};
 
@@ -54,6 +55,7 @@ impl Schedule {
         }
         entries.extend(daemon_upgrades(seed, shape, faults_end_at));
         entries.extend(blackouts(seed, shape, faults_end_at));
+        entries.extend(outages::long_outages(seed, shape, faults_end_at));
         entries.extend(address_changes(seed, shape, faults_end_at));
         entries.extend(unauthorized_peers(seed, shape, faults_end_at));
         entries.extend(triggers(&mut Random::new(seed, "ambushes"), shape, faults_end_at));

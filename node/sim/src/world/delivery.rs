@@ -208,6 +208,10 @@ impl World {
             DaemonOutput::RunsTask { app, task } => {
                 self.witness.begins_task(&app, task, self.other_task_of(place, &app));
             }
+            DaemonOutput::StartsRun { app, run } => {
+                let is_running = |id| self.nodes.iter().any(|node| node.files.tasks.is_running(id, self.now));
+                self.witness.starts_run(&app, &run, is_running);
+            }
             DaemonOutput::Reports(report) => self.witness.reports(&report),
             DaemonOutput::Answered { command, outcome } => self.witness.answered(command, &outcome),
             DaemonOutput::Read { applied, newest } => {

@@ -98,8 +98,12 @@ impl World {
                 let node = &mut self.nodes[host];
                 node.busy_until = node.busy_until.max(now + lasts);
             }
-            Intervention::ClockJump { host, by } => self.nodes[host].clock.jump(now, by),
-            Intervention::ClockDrift { host, ppm } => self.nodes[host].clock.drift(now, ppm),
+            Intervention::ClockJump { host, by } => {
+                self.nodes[host].change_clock(now, |clock| clock.jump(now, by))
+            }
+            Intervention::ClockDrift { host, ppm } => {
+                self.nodes[host].change_clock(now, |clock| clock.drift(now, ppm))
+            }
             Intervention::WallClock { host, wrong_by_ms } => self.nodes[host].clock.set_wall(wrong_by_ms),
             Intervention::HostFault { host, app, fault } => {
                 self.coverage.host_fault(&fault);

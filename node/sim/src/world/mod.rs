@@ -29,6 +29,8 @@ use network::Network;
 use node::{Node, RunContext};
 use relupd_core::format::Format;
 use relupd_core::ids::RaftId;
+use relupd_core::lease::Process;
+use relupd_core::state::app::App;
 use relupd_core::state::rejection::Rejection;
 use relupd_core::state::{ClusterState, Outcome};
 use relupd_sys::clock::monotonic;
@@ -112,6 +114,7 @@ impl World {
                     has_script: random.chance(700),
                 };
                 let mut simulated = SimulatedApp::new(setup, Rc::clone(catalog), random);
+                simulated.set_clock(Duration::ZERO, &node.clock);
                 if place < shape.hosts {
                     let first = genesis::version(VERSIONS[0]);
                     let manifest = genesis::manifest(&app.name, &first);
@@ -364,6 +367,21 @@ impl World {
                 self.coverage.reach(&event);
                 self.witness.routed(node.id, name, event);
             }
+        }
+        self.record_starts(place);
+    }
+
+    /// Tells the witness where an app with `instances = 1` runs, if this host has just started it.
+    fn record_starts(&mut self, place: usize) {
+        let (now, state) = (self.now, self.witness.state());
+        let started =
+            self.nodes[place].apps.iter_mut().filter_map(|(name, app)| app.take_start().then_some(name));
+        let singletons = started.filter(|name| state.apps.get(*name).is_some_and(App::is_singleton));
+        for name in Vec::from_iter(singletons.cloned()) {
+            let running = self.nodes.iter_mut().filter_map(|node| {
+                (node.apps.get_mut(&name)?.process(now) != Process::Stopped).then_some(node.id)
+            });
+            self.witness.started(&name, running.collect());
         }
     }
 

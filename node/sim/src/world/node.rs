@@ -151,6 +151,12 @@ impl Node {
         self.disk.model().crash_at(at, || self.write_survives.chance(500));
     }
 
+    /// The guards of the apps read the same clock.
+    pub fn change_clock(&mut self, now: Duration, change: impl FnOnce(&mut Clock)) {
+        change(&mut self.clock);
+        self.apps.values_mut().for_each(|app| app.set_clock(now, &self.clock));
+    }
+
     /// The number of this run of the daemon.
     pub fn boot(&self) -> u64 {
         self.starts

@@ -10,6 +10,7 @@ use relupd_core::format::Format;
 use relupd_core::ids::{AppName, CommandId, NodeId, RolloutId};
 use relupd_core::rollout::arrange::Skips;
 use relupd_core::rollout::plan::{self, Draft, Goal};
+use relupd_core::scheduler::hosts::for_plan;
 use relupd_core::spec::{AppSpec, UpgradePolicy};
 use relupd_core::state::ClusterState;
 use relupd_core::state::command::{Admission, Command};
@@ -70,7 +71,11 @@ pub(super) fn draft_for(
             let manifest = state.release(&spec.release, version)?.id.manifest;
             let retries = state.quarantine.contains_key(&manifest);
             let method = deploy.and_then(|deploy| deploy.method);
-            Some(Arc::new(Proposal { spec, method, lifts: retries.then_some(manifest) }))
+            let is_alive = |node: &NodeId| dead.iter().all(|host| genesis::node_id(*host) != *node);
+            let free =
+                state.present_nodes().map(|node| node.id).filter(is_alive).map(|node| (node, 0)).collect();
+            let hosts = for_plan(state, &spec, &free)?;
+            Some(Arc::new(Proposal { spec, method, lifts: retries.then_some(manifest), hosts }))
         }
         _ => None,
     };
@@ -136,6 +141,8 @@ pub(super) fn command_for(
             } else {
                 genesis::with_overlap(spec, &mut Random::new(basis, "lives"))
             };
+            let instances = known.spec.instances.map(|instances| if instances == 1 { 2 } else { 1 });
+            let spec = AppSpec { instances, schedules: known.spec.schedules.clone(), ..spec };
             Command::ApplyApp { spec: genesis::with_tasks(spec, &mut Random::new(basis, "tasks")) }
         }
         OperatorOrder::Configure { app, value } => {

@@ -5,12 +5,13 @@ use crate::coverage::Coverage;
 use crate::host::{OperationId, ProxyEvent, SimulatedApp, Truth, VersionChange};
 use crate::machine::{DIGEST_EVERY, MachineRecord, RecordedEntry};
 use crate::promises::{
-    AgentReport, Auditor, BegunEffect, ContactAttempt, GroundTruth, Survivor, Violation,
+    AgentReport, Auditor, BegunEffect, ContactAttempt, Firings, GroundTruth, Singletons, Survivor, Violation,
     a_revoked_peer_changes_nothing_and_learns_nothing, every_rotation_has_ended, has_pending_work,
     pending_order,
 };
 use crate::trace::EntryLog;
 use relupd_core::ids::{AppName, CommandId, NodeId};
+use relupd_core::state::app::schedule::Run;
 use relupd_core::state::{ClusterState, Outcome};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -26,6 +27,8 @@ const CATCHES_UP_WITHIN: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub struct Witness {
     auditor: Auditor,
+    singletons: Singletons,
+    firings: Firings,
     state: Arc<ClusterState>,
     applied: u64,
     /// Newest indexes, with the time when each was first applied.
@@ -106,6 +109,8 @@ impl Witness {
         }
         Self {
             auditor,
+            singletons: Singletons::default(),
+            firings: Firings::default(),
             state: begin,
             applied: 1,
             recent: VecDeque::new(),
@@ -132,6 +137,20 @@ impl Witness {
 
     pub fn fail(&mut self, promise: &'static str, detail: String) {
         self.broken.get_or_insert(Violation { promise, detail });
+    }
+
+    fn report(&mut self, found: Option<Violation>) {
+        self.broken = self.broken.take().or(found);
+    }
+
+    /// An app has started on a host. `running`: all hosts that run it now.
+    pub fn started(&mut self, app: &AppName, running: Vec<NodeId>) {
+        self.report(self.singletons.a_singleton_runs_on_one_host(&self.state, app, running));
+    }
+
+    pub fn starts_run(&mut self, app: &AppName, run: &Run, is_running: impl Fn(CommandId) -> bool) {
+        let found = self.firings.a_firing_runs_once_and_alone(app, run, is_running);
+        self.report(found);
     }
 
     /// Records that the host may be unreachable until then.
@@ -184,6 +203,9 @@ impl Witness {
             self.note_applied(now);
             self.has_changed = true;
             coverage.applied(&entry.command, outcome, &before, &self.state);
+            self.singletons.note(&self.state);
+            let found = self.firings.nothing_is_missed_silently(now, &before, &self.state);
+            self.report(found);
             if ours != *outcome {
                 self.fail(
                     "S8",
@@ -309,6 +331,7 @@ impl Witness {
         };
         self.auditor.at_the_end(&living, &survivors, self.due_index(now), &hosts);
         self.check(now, nodes);
+        self.report(self.firings.every_schedule_fires_or_has_a_trouble(now, &self.state));
     }
 
     /// Whether the node is part of the cluster and not lost. A node that was admitted but never learned of it

@@ -390,6 +390,7 @@ impl AgentContext for FakeContext {
             activity: watch::Sender::default(),
             judgement,
             rejoin: watch::channel(None).1,
+            permit: watch::channel(Default::default()).1,
         })
     }
 

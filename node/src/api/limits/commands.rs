@@ -31,6 +31,7 @@ impl LimitedKey<'_> {
             | Command::SetFreeze { app, .. }
             | Command::SetMaintenance { app, .. }
             | Command::RecordSession { app, .. }
+            | Command::ChangeSchedule { app, .. }
             | Command::RepairNode { app: Some(app), .. } => self.expect_app(app.as_str()),
             Command::ChangeDomains { app, change } if change.is_by_operator() => {
                 self.expect_app(app.as_str())

@@ -47,12 +47,14 @@ scope!(|request| Scope::App(&request.app), for
     SetSecretRequest, ListSecretsRequest, RemoveSecretRequest,
     FollowLogsRequest, ListErrorsRequest, ListDumpsRequest, ReadDumpRequest, ListPeersRequest, ListSamplesRequest,
     GetUsageHistoryRequest, ListFailedRequestsRequest, CheckSiteAccessRequest, CheckOwnPortsRequest,
+    GetRunRequest, StartRunRequest,
 );
 
 scope!(|request| Scope::App(request.logs.as_ref().map_or("", |logs| &logs.app)), for SearchLogsRequest);
 
 scope!(|request| one_or(&request.app, Scope::Visible), for
     GetUsageRequest, ListEventsRequest, ListRolloutsRequest, ListDomainsRequest, DropDomainsRequest,
+    ListSchedulesRequest,
 );
 
 scope!(|request| one_or(&request.app, Scope::Cluster("repair all apps of a node")), for RepairNodeRequest);

@@ -1,6 +1,6 @@
 //! Apps and their secrets.
 
-use super::{certificates, domains, logs, queries, risks};
+use super::{certificates, domains, logs, placement, queries, risks};
 use crate::api::context::{Answers, ApiContext, Rpc};
 use crate::api::error::{forbidden, internal, invalid};
 use crate::api::{access, published, resolve, view};
@@ -100,7 +100,7 @@ impl v1::app_service_server::AppService for AppApi {
         let before = state.apps.get(&name).map(|app| app.spec.clone());
         let dropped_domains = risks::dropped_domains(&state, &spec);
         self.0.propose(actor, Command::ApplyApp { spec }).await?;
-        let (state, observed) = (self.0.local_state()?, self.0.observed());
+        let (state, observed) = (placement::await_hosts(&self.0, name.as_str()).await?, self.0.observed());
         let app = resolve::app(&state, name.as_str())?;
         let unset = app.unset_secrets();
         if !unset.is_empty() {
@@ -135,7 +135,13 @@ impl v1::app_service_server::AppService for AppApi {
 
     async fn start_app(&self, request: Request<v1::StartAppRequest>) -> Rpc<v1::StartAppResponse> {
         let actor = self.0.admit(&request, Role::Operator)?;
-        let app = self.set_running(actor, &request.into_inner().name, true).await?;
+        let v1::StartAppRequest { name, without_lease } = request.into_inner();
+        let app = if without_lease {
+            Box::pin(placement::start_without_lease(&self.0, &name)).await?;
+            self.view(&name)?
+        } else {
+            self.set_running(actor, &name, true).await?
+        };
         Ok(Response::new(v1::StartAppResponse { app: Some(app) }))
     }
 

@@ -14,6 +14,7 @@ use relupd_core::ids::{AppName, TokenId};
 use relupd_core::risk::Risk;
 use relupd_core::state::ClusterState;
 use relupd_core::state::actor::Actor;
+use relupd_core::state::app::App;
 use relupd_core::state::command::Command;
 use relupd_core::state::node::{NodeRecord, Role};
 use relupd_core::{Message, message};
@@ -129,7 +130,10 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
         let node = resolve::node(&state, &request.node)?;
         // A cluster that waits for the raise of its format cannot drain, and the last node cannot be removed.
         let can_drain = !request.keep_apps && state.is_live() && state.present_nodes().count() > 1;
-        let needs_drain = match running_app(&state, node).filter(|_| can_drain) {
+        // No flag leaves an instance running that another host would start at once.
+        let has_lease = |app: &&App| app.placement.is_held_indefinitely_by(node.id);
+        let singleton = state.apps.values().find(has_lease).map(App::name);
+        let needs_drain = match singleton.or(running_app(&state, node).filter(|_| can_drain)) {
             Some(app) => Box::pin(super::queries::responds(&self.0, node.id, app)).await?,
             None => false,
         };
@@ -142,6 +146,9 @@ impl v1::cluster_service_server::ClusterService for ClusterApi {
             }
             if !request.force {
                 super::risks::refuse(Risk::loses_data(state, node).as_slice())?;
+            }
+            if !request.keep_apps && !needs_drain {
+                super::risks::refuse(Risk::starts_second_instance(state, node).as_slice())?;
             }
             if !request.force
                 && let Some(reason) = view::quorum::removal_costs_quorum(&self.0.observed(), state, node.id)

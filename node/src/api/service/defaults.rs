@@ -38,6 +38,9 @@ pub(super) async fn complete(
     if version.is_some() {
         refuse_guessable_cookie(state, &spec, &traits)?;
     }
+    if let Some(refusal) = app.and_then(|app| app.against_instances(&spec)) {
+        return Err(refused(refusal));
+    }
     let storage = app.map(|app| app.data_policy_with(&spec).storage).unwrap_or_default();
     spec.derived.iter_mut().for_each(|derived| derived.storage = storage.clone());
     Ok(spec)

@@ -16,6 +16,7 @@ mod node;
 mod one_off;
 mod operator;
 mod per_caller;
+mod placement;
 mod plan;
 mod quarantine;
 mod queries;
@@ -24,6 +25,7 @@ mod release;
 mod release_limits;
 mod risks;
 mod rollout;
+mod schedule;
 mod session;
 mod usage;
 mod verdicts;
@@ -46,6 +48,7 @@ use v1::plan_service_server::PlanServiceServer;
 use v1::quarantine_service_server::QuarantineServiceServer;
 use v1::release_service_server::ReleaseServiceServer;
 use v1::rollout_service_server::RolloutServiceServer;
+use v1::schedule_service_server::ScheduleServiceServer;
 use v1::upgrade_service_server::UpgradeServiceServer;
 use v1::usage_service_server::UsageServiceServer;
 use v1::webhook_service_server::WebhookServiceServer;
@@ -78,6 +81,7 @@ pub(crate) fn routes(context: &ApiContext) -> Routes {
         .add_service(per_caller(context, |api| AppServiceServer::new(app::AppApi(api))))
         .add_service(per_caller(context, |api| PlanServiceServer::new(plan::PlanApi(api))))
         .add_service(per_caller(context, |api| RolloutServiceServer::new(rollout::RolloutApi(api))))
+        .add_service(per_caller(context, |api| ScheduleServiceServer::new(schedule::ScheduleApi(api))))
         .add_service(per_caller(context, |api| QuarantineServiceServer::new(quarantine::QuarantineApi(api))))
         .add_service(per_caller(context, |api| EventServiceServer::new(event::EventApi(api))))
         .add_service(per_caller(context, |api| UpgradeServiceServer::new(node::UpgradeApi(api))))

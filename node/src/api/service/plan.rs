@@ -1,6 +1,7 @@
 //! Creates plans, and asks their nodes for the preflight checks.
 
 use super::defaults;
+use super::placement::with_hosts;
 use super::{queries, risks};
 use crate::api::context::{ApiContext, Rpc};
 use crate::api::error::{internal, invalid, refused, shown_risks};
@@ -68,7 +69,7 @@ impl PlanApi {
             }
         };
         let lifts = if request.retry { quarantine_to_lift(state, &spec, &request.version)? } else { None };
-        Ok((Some(Arc::new(Proposal { spec, method, lifts })), warnings))
+        Ok((Some(with_hosts(&self.0, state, Proposal { method, lifts, ..Proposal::of(spec) })?), warnings))
     }
 
     /// The applied spec, if it now gets other derived values, such as from the release with this version.
@@ -82,7 +83,7 @@ impl PlanApi {
         let is_derived = |spec: &&AppSpec| spec.derived.as_ref().is_some_and(|derived| !derived.is_partial);
         let Some(applied) = applied.filter(is_derived) else { return Ok(None) };
         let spec = defaults::complete(&self.0, state, applied, version).await?;
-        Ok((!applied.derives_like(&spec)).then(|| Arc::new(Proposal { spec, method: None, lifts: None })))
+        (!applied.derives_like(&spec)).then(|| with_hosts(&self.0, state, Proposal::of(spec))).transpose()
     }
 
     /// Whether a plan that moves forward has to run the app's tasks. If they stop the app, they run only if the release
@@ -380,7 +381,7 @@ fn secrets_by_deploy(state: &ClusterState, app: &App) -> Result<Arc<Proposal>, S
             hint: "add --keep-settings to apply none of them, or run `relupctl deploy` to apply all"
         )));
     }
-    Ok(Arc::new(Proposal { spec: app.spec.clone(), method: None, lifts: None }))
+    Ok(Arc::new(Proposal::of(app.spec.clone())))
 }
 
 /// Finds a node by id or name, and checks that it has the app installed.

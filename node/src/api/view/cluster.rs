@@ -160,6 +160,8 @@ fn notes(input: &StatusInput<'_>, state: &ClusterState, tolerance: Message) -> V
     }));
     for app in state.apps.values() {
         notes.extend(super::instances::notes(state, input.observed, app));
+        notes.extend(super::placement::notes(state, input.observed, app, input.unconfirmed.is_none()));
+        notes.extend(super::schedules::notes(app));
         notes.extend(
             app.recent_crashes(input.observed.wall).map(|report| words::late_crash_note(state, app, report)),
         );

@@ -16,6 +16,12 @@ fn note(app: &App, before: &NodeRecord, after: &NodeRecord) -> Message {
     let (name, node) = (app.name(), &after.name);
     let is_installed = app.instances.get(&after.id).is_some_and(|instance| !instance.is_empty());
     match (before.carries(&app.spec.placement), after.carries(&app.spec.placement)) {
+        (_, false) if is_installed && app.spec.instances.is_some() => {
+            message!("app {name} does not select {node}, and moves once another host can take its place")
+        }
+        (_, true) if !is_installed && app.spec.instances.is_some() => {
+            message!("app {name} selects {node}, and is placed there when it needs a host")
+        }
         (_, false) if is_installed => message!(
             "app {name} does not select {node}, but stays there until its next rollout";
             hint: "to take it off the node now, run `relupctl plan {name}` and start that plan"

@@ -1,5 +1,6 @@
 //! Nodes, the apps on them, and upgrades of relupd itself.
 
+use super::placement::{has_moved_away, usable_spares};
 use super::quorum::{can_hand_over, has_successor};
 use super::{Observed, node_name, optional, time};
 use crate::preflight::NoAnswer;
@@ -23,7 +24,9 @@ pub(crate) fn node(state: &ClusterState, observed: &Observed, record: &NodeRecor
     let member = observed.gossip.members.get(&record.id);
     let expires = record.certificates.last().map(|certificate| certificate.not_after);
     let instances = state.apps.values().filter_map(|app| {
-        app.instances.get(&record.id).map(|found| instance(state, observed, app.name(), record.id, found))
+        let found =
+            app.instances.get(&record.id).filter(|found| !has_moved_away(observed, app, record.id, found))?;
+        Some(instance(state, observed, app.name(), record.id, found))
     });
     v1::Node {
         id: record.id.to_string(),
@@ -71,10 +74,14 @@ fn drain(state: &ClusterState, observed: &Observed, record: &NodeRecord, drain: 
     // An unreachable host's last report does not show whether its apps are still running.
     let has_to_stop = !drain.keeps_apps && !observed.is_silent(record.id);
     let stop = if has_to_stop { Vec::from_iter(state.apps.values().filter_map(stop)) } else { Vec::new() };
+    let runs = state.apps.values().filter(|_| !observed.is_silent(record.id)).flat_map(|app| {
+        let own = app.open_runs().filter(|(_, run)| run.node == record.id);
+        own.map(|(name, _)| format!("the run of schedule {name} of {} ends", app.name()))
+    });
     v1::Drain {
         until: drain.until.map(time),
         keeps_apps: drain.keeps_apps,
-        waits_for: leads.into_iter().chain(votes).chain(stop).collect(),
+        waits_for: leads.into_iter().chain(votes).chain(stop).chain(runs).collect(),
         failed_hooks: failed_hooks(state, record.id),
     }
 }
@@ -108,8 +115,8 @@ fn liveness(member: Option<&GossipPeer>) -> v1::Liveness {
 
 pub(crate) fn app(state: &ClusterState, observed: &Observed, app: &App) -> v1::App {
     let name = app.name();
-    let instances = app.instances.iter().map(|(node, found)| instance(state, observed, name, *node, found));
-    let instances = instances.collect();
+    let shown = app.instances.iter().filter(|(node, found)| !has_moved_away(observed, app, **node, found));
+    let instances = shown.map(|(node, found)| instance(state, observed, name, *node, found)).collect();
     let spec = to_toml(&app.spec);
     v1::App {
         name: name.to_string(),
@@ -122,6 +129,8 @@ pub(crate) fn app(state: &ClusterState, observed: &Observed, app: &App) -> v1::A
         editable_spec: spec.clone(),
         derived: super::data::derived(relupd_core::words::derived_values(app)),
         failover: app.has_failover(),
+        wanted_instances: app.spec.instances.unwrap_or(0),
+        spare_nodes: usable_spares(state, observed, app),
         spec,
         distribution_port: app.cluster.as_ref().map_or(0, |cluster| cluster.port.into()),
         min_healthy: u32::try_from(app.required_healthy()).unwrap_or(u32::MAX),

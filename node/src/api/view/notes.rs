@@ -116,7 +116,11 @@ fn held_back(state: &ClusterState, app: &App) -> Vec<Message> {
         return Vec::new();
     }
     let Some(current) = app.current.as_ref() else { return Vec::new() };
-    let behind = app.instances.iter().filter(|(_, instance)| !app.is_settled_on(instance, current));
+    let is_wanted = |node: &NodeId| app.spec.instances.is_none() || app.placement.hosts.contains(node);
+    let behind = app
+        .instances
+        .iter()
+        .filter(|(node, instance)| is_wanted(node) && !app.is_settled_on(instance, current));
     let note = |(node, _): (&NodeId, _)| {
         let (app, node, version) = (app.name(), node_name(state, *node), &current.version);
         message!(
@@ -151,7 +155,8 @@ fn shared_roots(state: &ClusterState) -> Vec<Message> {
 fn misplaced(state: &ClusterState, app: &App) -> Option<Message> {
     let nodes = node_names(state, &state.misplaced(app));
     let name = app.name();
-    (app.running && !nodes.is_empty()).then(|| {
+    // The leader removes an app with `instances` by itself.
+    (app.running && app.spec.instances.is_none() && !nodes.is_empty()).then(|| {
         message!(
             "app {name} runs on {}, which its spec does not select", nodes.join(", ");
             hint: "to stop it there, deploy the app, or run `relupctl plan {name}`"

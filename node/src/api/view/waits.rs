@@ -45,6 +45,7 @@ fn cause(waiting: &Waiting, is_unhealthy: bool) -> WaitCause {
         }
         Waiting::Preparing { .. }
         | Waiting::Secrets { .. }
+        | Waiting::Lease { .. }
         | Waiting::Task { .. }
         | Waiting::EarlierTask { .. }
         | Waiting::Installing { .. }

@@ -89,6 +89,8 @@ pub struct Snapshot {
     pub contact_age: Duration,
     /// Settings that have changed on this host since the VM started.
     pub differs: BTreeSet<String>,
+    /// Whether this host's [`Permit`](crate::lease::Permit) allows the app to run.
+    pub has_permit: bool,
     pub now: Monotonic,
 }
 
@@ -219,6 +221,7 @@ impl Core {
         self.observation.take_if(|(_, at)| *at < self.ordered_at);
         self.in_turn = self.turn_of(&snapshot.state) == Some(Turn::Given);
         self.memory.switch_order(generation);
+        self.memory.has_lacked_lease |= generation.is_some() && !snapshot.has_permit;
         let noted = |sent: &RolloutNotes| {
             let rollout = snapshot.state.rollout(sent.rollout).ok();
             let progress = rollout.and_then(|rollout| rollout.nodes.get(&self.node));
@@ -279,6 +282,8 @@ impl Core {
             differs: &snapshot.differs,
             shares_root: snapshot.state.leaves_root_alone(app, self.node),
             waits_for_catch_up: self.waits_for_catch_up(snapshot, app, instance),
+            lacks_lease: !snapshot.has_permit
+                || (app.is_singleton() && !app.placement.leases.contains_key(&self.node)),
             host_boot: &self.host_boot,
             now: snapshot.now,
         })
@@ -319,10 +324,13 @@ impl Core {
         };
         let rollout = app.rollout.and_then(|id| state.rollout(id).ok());
         let own = rollout.filter(|rollout| rollout.nodes.contains_key(&self.node));
+        // The files are from an earlier stay on this host, and the catch-up would restart the VM at once.
+        let is_chosen_anew = instance.settled.is_none() && app.spec.instances.is_some();
         snapshot.contact_age < LEADER_SILENT_AFTER
             && own.is_none_or(|rollout| rollout.plan.purpose == Purpose::CatchUp)
             && !instance.must_revert_or_commit()
-            && missed(state, app, self.node).is_some_and(|current| current.version != boots.version)
+            && missed(state, app, self.node)
+                .is_some_and(|current| is_chosen_anew || current.version != boots.version)
     }
 
     /// When the next action will be retried, if a failure has delayed it.

@@ -248,6 +248,14 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
     if let Some(condition) = mixed(input).cloned() {
         return verify_failed(order, Cause::Mixed { to: order.to().clone(), condition });
     }
+    if let Some(refusal) =
+        input.app.against_instances(&input.app.spec).filter(|_| input.app.current.is_none())
+    {
+        return verify_failed(
+            order,
+            Cause::Quoted { words: refusal.line(), accident: Some(Accident::NotBegun) },
+        );
+    }
     if let Some(cause) = suspended_too_long(order, trial) {
         return verify_failed(order, cause);
     }

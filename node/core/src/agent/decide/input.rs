@@ -51,6 +51,8 @@ pub struct Input<'a> {
     pub shares_root: bool,
     /// The app is deliberately down, and a catch-up is about to replace the version that it would start with.
     pub waits_for_catch_up: bool,
+    /// This host may not start the app now, because that takes a lease.
+    pub lacks_lease: bool,
     /// Identifies this boot of the host.
     pub host_boot: &'a str,
     pub now: Monotonic,

@@ -6,6 +6,7 @@ mod commit;
 mod forward;
 mod gates;
 pub(crate) mod input;
+mod lease;
 mod overlap;
 mod prepare;
 mod repair;
@@ -30,6 +31,7 @@ pub fn decide(input: &Input<'_>) -> Action {
         .as_ref()
         .and_then(|order| revert::decide_as_orphan(input, order).or_else(|| order.decide(input)));
     let action = action.unwrap_or_else(|| decide_without_order(input, ordered.as_ref()));
+    let action = lease::restrain(input, action);
     if !matches!(action, Action::Wait { .. }) {
         return action;
     }
@@ -47,6 +49,15 @@ pub fn announce_seen(input: &Input<'_>) -> Option<Action> {
 fn retire(input: &Input<'_>) -> Action {
     if input.memory.retired {
         return Attempt::ReportGone.into();
+    }
+    // The lease is released once the app has stopped, and a run needs its release until it ends.
+    let has_run = input.app.open_runs().any(|(_, run)| run.node == input.node);
+    if has_run || input.app.placement.leases.contains_key(&input.node) {
+        return match input.observation.map(|seen| &seen.running) {
+            None => Attempt::Observe.into(),
+            Some(Running::Down) => wait(WaitingFor::Lease),
+            Some(Running::Up { .. } | Running::Unknown { .. }) => Effect::Stop.into(),
+        };
     }
     let root = match input.app.removal {
         _ if input.shares_root => RootPolicy::Inherited,

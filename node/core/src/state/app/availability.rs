@@ -24,7 +24,13 @@ impl App {
     #[must_use]
     pub fn required_healthy(&self) -> usize {
         let Some(min_healthy) = self.min_healthy() else { return 0 };
-        let installed = self.instances.values().filter(|instance| instance.settled.is_some()).count();
+        // A dead host keeps its instance after another has taken its place.
+        let is_replaced = |instance: &Instance| instance.leaves && self.spec.instances.is_some();
+        let installed = self
+            .instances
+            .values()
+            .filter(|instance| instance.settled.is_some() && !is_replaced(instance))
+            .count();
         if installed == 0 {
             return min_healthy.of(self.instances.len());
         }

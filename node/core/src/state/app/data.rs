@@ -6,6 +6,7 @@ use crate::ids::NodeId;
 use crate::spec::{AppSpec, DataLayout, DerivedKey, DriverKind, MinHealthy, RunningDistribution};
 use crate::state::node::NodeRecord;
 use crate::storage::{DataFile, DataKind, HostData, MnesiaCopies, Storage};
+use crate::{Message, message};
 use serde::{Deserialize, Serialize};
 
 /// These set up copies of Mnesia's tables on every node.
@@ -158,11 +159,27 @@ impl App {
     #[must_use]
     pub fn against_any_overlap(&self) -> Option<String> {
         self.spec.upgrade.overlap.as_ref()?;
+        if self.is_singleton() {
+            return Some("`instances = 1` allows no second instance".to_owned());
+        }
         if let Some(LostName { name, .. }) = self.learned.lost_names.values().next() {
             return Some(format!("no process took over the global name {name} after an earlier overlap"));
         }
         let file = self.data_policy().shared_in_overlap.filter(|_| self.spec.is_behind_proxy())?;
         Some(format!("two instances cannot share {file}"))
+    }
+
+    /// Why the app cannot have this spec's `instances`. A move would leave its data behind.
+    #[must_use]
+    pub fn against_instances(&self, spec: &AppSpec) -> Option<Message> {
+        spec.instances?;
+        let storage = self.data_policy_with(spec).storage;
+        (storage.local_file().is_some() || matches!(storage, Storage::Quorum(_))).then(|| {
+            message!(
+                "`instances` moves app {} between hosts, but its data would stay behind: {}", spec.name, storage.reason();
+                hint: "keep the data in a database server, or remove `instances` and choose its hosts with `nodes.labels`"
+            )
+        })
     }
 
     /// Whether the node has data of the app that no other node has.
@@ -179,13 +196,15 @@ impl App {
         holders.eq([node]) && self.data_policy().is_pinned
     }
 
-    /// Returns whether the app belongs on a node. That is decided by the spec's labels, unless its data pins it.
+    /// Returns whether the app belongs on a node. That is decided by the spec's labels, unless the leader chooses its
+    /// hosts or its data pins it.
     pub fn selection(&self) -> impl Fn(&NodeRecord) -> bool + '_ {
         let is_pinned = self.data_policy().is_pinned;
         // After its only host was lost, it starts on one other.
         let has_host = self.instances.values().any(|instance| !instance.is_empty());
         let successor = self.instances.keys().next().filter(|_| !has_host);
         move |node| match self.instances.get(&node.id) {
+            _ if self.spec.instances.is_some() => self.placement.hosts.contains(&node.id),
             _ if !is_pinned => node.carries(&self.spec.placement),
             Some(instance) if instance.has_data() => true,
             Some(instance) => {

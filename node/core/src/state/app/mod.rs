@@ -9,6 +9,8 @@ pub mod incident;
 pub mod late_crash;
 pub mod learned;
 pub mod listed;
+pub mod placement;
+pub mod schedule;
 pub mod shortfall;
 pub mod site;
 pub mod spec_trial;
@@ -20,13 +22,15 @@ use super::secret::Secrets;
 use crate::driver::{Condition, Method, Observation, Running};
 use crate::format::FactOrText;
 use crate::ids::{AppName, Generation, NodeId, ReleaseVersion, RolloutId, SettingsId};
-use crate::spec::{AppSpec, Proxy};
+use crate::spec::{AppSpec, Proxy, Schedule};
 use crate::state::app::cluster::AppCluster;
 use crate::state::app::failing::Failing;
 use crate::state::app::https::Https;
 use crate::state::app::late_crash::CrashReport;
 use crate::state::app::learned::Learned;
 use crate::state::app::listed::ListedDomains;
+use crate::state::app::placement::Placement;
+use crate::state::app::schedule::{Run, ScheduleRecord};
 use crate::state::app::site::SiteFailure;
 use crate::state::app::spec_trial::SpecTrial;
 use crate::state::rollout::task::TaskOrder;
@@ -94,6 +98,12 @@ pub struct App {
     pub spec_trial: Option<Arc<SpecTrial>>,
     #[serde(default, skip_serializing_if = "Learned::is_empty")]
     pub learned: Arc<Learned>,
+    /// Empty unless the spec has `instances`.
+    #[serde(default, skip_serializing_if = "Placement::is_empty")]
+    pub placement: Arc<Placement>,
+    /// By the names of the schedules.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub schedules: BTreeMap<String, Arc<ScheduleRecord>>,
 }
 
 /// The instance that is replaced because all are stuck.
@@ -308,6 +318,26 @@ impl App {
     pub fn ends_on(&self, node: NodeId) -> bool {
         let instance = self.instances.get(&node);
         instance.is_some_and(|instance| self.removal.is_some() || instance.leaves)
+    }
+
+    /// Whether at most one instance may run.
+    #[must_use]
+    pub fn is_singleton(&self) -> bool {
+        self.spec.instances == Some(1)
+    }
+
+    /// The schedules that fire. Those of a deploy wait for its commit, because they may need its code.
+    #[must_use]
+    pub fn active_schedules(&self) -> &[Schedule] {
+        match self.current.is_some() && self.removal.is_none() {
+            true => &self.previous_spec().unwrap_or(&self.spec).schedules,
+            false => &[],
+        }
+    }
+
+    /// The runs of its schedules that may be running, by the name of the schedule.
+    pub fn open_runs(&self) -> impl Iterator<Item = (&str, &Run)> {
+        self.schedules.iter().filter_map(|(name, record)| Some((name.as_str(), record.open_run()?)))
     }
 
     /// Whether the app is behind the proxy on any node, or will be after the next rollout.

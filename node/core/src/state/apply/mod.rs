@@ -124,6 +124,15 @@ impl ClusterState {
             Command::ClaimStuckReplacement { node, app } => self.claim_stuck_replacement(context, *node, app),
             Command::ApplyApp { spec } => self.apply_app(context, spec),
             Command::SetRunning { app, running } => self.set_running(context, app, *running),
+            Command::PlaceInstances { app, basis, hosts, leaving } => {
+                self.place_instances(context, app, *basis, hosts, leaving)
+            }
+            Command::RenewLease { node, app, after, expires } => {
+                self.renew_lease(*node, app, *after, *expires)
+            }
+            Command::ReleaseLease { node, app, number } => self.end_lease(context, *node, app, *number),
+            Command::ExpireLease { node, app, number } => self.expire_lease(context, *node, app, *number),
+            Command::ChangeSchedule { app, name, change } => self.change_schedule(context, app, name, change),
             Command::SavePlan {
                 app,
                 basis,

@@ -37,6 +37,7 @@ impl ClusterState {
         for app in self.apps.values_mut() {
             // A node that cannot open the app reports nothing, so an old report could stay forever.
             app.instances.values_mut().for_each(|instance| *instance = Arc::default());
+            app.restore_schedules(at);
             app.basis += 1;
         }
         self.place_apps();

@@ -52,6 +52,10 @@ pub(in crate::state) fn event(about: &About<'_>, what: &EventDetail) -> String {
         | EventDetail::WebhookSet { .. }
         | EventDetail::WebhookRemoved { .. }
         | EventDetail::WebhookTested { .. }
+        | EventDetail::Placed { .. }
+        | EventDetail::LeaseExpired
+        | EventDetail::ScheduleStarted { .. }
+        | EventDetail::ScheduleTrouble { .. }
         | EventDetail::SecretSet { .. }
         | EventDetail::SecretRemoved { .. }
         | EventDetail::TaskOrdered { .. }

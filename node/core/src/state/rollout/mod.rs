@@ -217,6 +217,8 @@ pub enum NotReady {
         reason: String,
     },
     TooFewHealthy(Shortfall),
+    /// The node did not get the lease of an app with `instances = 1` in time.
+    NoLease,
 }
 
 /// Why a rollout halted.

@@ -9,6 +9,7 @@ use crate::state::actor::Actor;
 use crate::state::release::RevisionId;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,6 +65,17 @@ pub struct Proposal {
     /// The quarantine to lift along with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lifts: Option<Digest>,
+    /// The hosts that the plan has chosen, if the spec has `instances`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub hosts: BTreeSet<NodeId>,
+}
+
+impl Proposal {
+    /// A proposal that brings only this spec.
+    #[must_use]
+    pub const fn of(spec: AppSpec) -> Self {
+        Self { spec, method: None, lifts: None, hosts: BTreeSet::new() }
+    }
 }
 
 /// One node's part of a plan.

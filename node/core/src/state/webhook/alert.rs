@@ -102,6 +102,8 @@ pub enum Topic {
     Resolved,
     /// Goes to one webhook, whatever its filters.
     Test,
+    ScheduleFailed,
+    ScheduleMissed,
 }
 
 impl Topic {
@@ -117,6 +119,8 @@ impl Topic {
         (Self::NewCrash, "new-crash", LIVE),
         (Self::InstanceDown, "instance-down", LIVE),
         (Self::CrashLoop, "crash-loop", LIVE),
+        (Self::ScheduleFailed, "schedule-failed", Format::OF_0_7),
+        (Self::ScheduleMissed, "schedule-missed", Format::OF_0_7),
         (Self::ProxyDown, "proxy-down", LIVE),
         (Self::VmLimit, "vm-limit", LIVE),
         (Self::UnconnectedVms, "unconnected-vms", LIVE),

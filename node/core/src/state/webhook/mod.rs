@@ -61,6 +61,8 @@ impl Topic {
             EventDetail::SiteFailing(_) => Self::SiteFailing,
             EventDetail::SiteRecovered { .. } => Self::SiteRecovered,
             EventDetail::LateCrash { .. } => Self::NewCrash,
+            EventDetail::ScheduleTrouble { trouble, .. } if trouble.is_failure() => Self::ScheduleFailed,
+            EventDetail::ScheduleTrouble { .. } => Self::ScheduleMissed,
             EventDetail::WebhookTested { .. } => Self::Test,
             _ => return None,
         })

@@ -252,7 +252,7 @@ impl Player {
         let state = &self.world.state;
         let mut spec = state.apps[&app()].spec.clone();
         spec.upgrade.explicit = self.explicit;
-        let proposal = Proposal { spec, method: None, lifts: None };
+        let proposal = Proposal::of(spec);
         let draft = state.supposing(&proposal).and_then(|state| {
             let draft = plan::draft(&state, &app(), &Goal::Version(version(text)))?;
             Draft { proposal: Some(Arc::new(proposal)), ..draft }.arranged(&state, &skips)

@@ -59,6 +59,7 @@ pub struct Agent {
     probe_ends: Option<Monotonic>,
     reports_data_at: Monotonic,
     seen: Option<(Arc<ClusterState>, Health)>,
+    had_permit: bool,
     evidence: EffectEvidence,
     /// The newest order, and when it arrived.
     ordered: (Option<Generation>, Monotonic),
@@ -100,6 +101,7 @@ impl Agent {
             probe_ends: None,
             reports_data_at: now,
             seen: None,
+            had_permit: true,
             evidence: EffectEvidence::default(),
             ordered: (newest, now),
             paused_until: None,
@@ -175,7 +177,7 @@ impl Agent {
         if let Some(route) = &mut self.route {
             route.step(&self.app, state, self.monitor.health(), context);
         }
-        if self.gates.step(&self.app, context) {
+        if self.gates.step(&self.app, context) || self.had_permit != self.has_permit(context) {
             self.seen = None;
         }
         self.heal(state, context);
@@ -359,14 +361,20 @@ impl Agent {
             contact_age: context.contact.age(context.now),
             // Simulated hosts have no host variables.
             differs: BTreeSet::new(),
+            has_permit: self.has_permit(context),
             now: context.now,
         };
         self.seen = Some((Arc::clone(state), snapshot.health.clone()));
+        self.had_permit = snapshot.has_permit;
         let order = self.work.core().order(state).map(|order| order.generation);
         if order != self.ordered.0 {
             self.ordered = (order, context.now);
         }
         snapshot
+    }
+
+    fn has_permit(&self, context: &Context<'_>) -> bool {
+        context.app(&self.app).is_none_or(|app| app.permit().allows(context.clock.local(context.at)))
     }
 
     fn has_changes(&self, state: &Arc<ClusterState>) -> bool {

@@ -41,7 +41,7 @@ fn changed_spec() -> AppSpec {
 /// A deploy of `changed_spec` with `--restart`, whose rollout has this method.
 fn deploy(method: MethodPolicy) -> (ClusterState, ClusterState) {
     around_start(|rollout| {
-        let proposal = Proposal { spec: changed_spec(), method: Some(MethodPolicy::Restart), lifts: None };
+        let proposal = Proposal { method: Some(MethodPolicy::Restart), ..Proposal::of(changed_spec()) };
         Arc::make_mut(&mut rollout.plan).proposal = Some(Arc::new(proposal));
         rollout.spec = changed_spec();
         rollout.spec.upgrade.method = method;

@@ -65,6 +65,7 @@ impl Script {
             liveness: self.case.liveness.clone(),
             contact_age: self.case.contact_age,
             differs: [].into(),
+            has_permit: true,
             now: self.case.now,
         }
     }

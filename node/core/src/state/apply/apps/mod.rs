@@ -3,11 +3,14 @@
 mod data;
 mod https;
 mod identities;
+mod instances;
 mod late_crashes;
+mod leases;
 mod listed;
 mod placement;
 mod proxy;
 mod replacements;
+mod schedules;
 mod secrets;
 mod settings;
 mod sites;

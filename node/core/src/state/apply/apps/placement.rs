@@ -42,6 +42,7 @@ impl ClusterState {
                         Arc::make_mut(instance).leaves = false;
                     }
                 } else if !takes_part(&node.id)
+                    && !app.placement.leases.contains_key(&node.id)
                     && app.instances.get(&node.id).is_some_and(|instance| instance.is_empty())
                 {
                     app.instances.remove(&node.id);
@@ -158,6 +159,13 @@ impl ClusterState {
             // The removal was cancelled.
             return DONE;
         }
+        if app.placement.leases.contains_key(&node) {
+            // A host that has installed the app releases its lease first, so this report is about an earlier removal.
+            if !app.instances[&node].is_empty() {
+                return DONE;
+            }
+            Arc::make_mut(&mut app.placement).leases.remove(&node);
+        }
         app.instances.remove(&node);
         app.basis += 1;
         let about = About { app: Some(name), node: Some(node), rollout: None };
@@ -166,9 +174,14 @@ impl ClusterState {
         DONE
     }
 
-    /// Deletes a removed app once no node has it. A task that is being stopped must report first.
+    /// Deletes a removed app once no node has it. A task that is being stopped must report first, and a lease must end.
     pub(in crate::state) fn forget_ended_app(&mut self, context: Context<'_>, name: &AppName) {
-        let has_ended = |app: &App| app.removal.is_some() && app.instances.is_empty() && app.task.is_none();
+        let has_ended = |app: &App| {
+            app.removal.is_some()
+                && app.instances.is_empty()
+                && app.task.is_none()
+                && app.placement.leases.is_empty()
+        };
         if self.apps.get(name).is_some_and(has_ended) {
             self.apps.remove(name);
             self.plans.retain(|_, plan| plan.app != *name);

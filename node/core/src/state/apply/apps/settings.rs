@@ -158,6 +158,7 @@ impl App {
             .iter()
             .map(|past| &past.revision)
             .chain(&self.current)
+            .chain(self.open_runs().map(|(_, run)| &run.revision))
             .map(|revision| revision.settings);
         let needed: BTreeSet<SettingsId> =
             self.instances.values().flat_map(|one| settings_of(one)).chain(past).collect();

@@ -28,7 +28,9 @@ impl ClusterState {
         let name = &rollout.plan.app;
         let Some(app) = self.apps.get_mut(name) else { return };
         let Some(trial) = app.spec_trial.take().filter(|_| !is_committed(&rollout, app)) else { return };
+        let tried = app.spec.clone();
         let restored = app.restore_spec(Arc::unwrap_or_clone(trial));
+        self.fit_placement(&tried);
         self.pass_secrets(name);
         let Ok(spec) = self.app(name).map(|app| app.spec.clone()) else { return };
         // The previous spec was valid, so this fails only if a VM of the trial still uses the new node names.

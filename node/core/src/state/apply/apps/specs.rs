@@ -79,12 +79,13 @@ impl ClusterState {
                         app.settings.entry(settings).or_insert_with(|| Arc::new(app.spec.clone()));
                     }
                 }
-                app.spec = spec.clone();
+                let before = std::mem::replace(&mut app.spec, spec.clone());
                 if let Some(proxy) = &spec.proxy {
                     app.keep_proxy_policy(proxy);
                 }
                 app.cluster = cluster;
                 app.basis += 1;
+                self.fit_placement(&before);
                 EventDetail::SpecChanged
             }
         };
@@ -229,7 +230,7 @@ impl ClusterState {
         DONE
     }
 
-    fn add_frequent_event(&mut self, context: Context<'_>, about: About<'_>, what: EventDetail) {
+    pub(super) fn add_frequent_event(&mut self, context: Context<'_>, about: About<'_>, what: EventDetail) {
         let is_alike = |at: &usize| matches!(&self.events[*at].what, FactOrText::Fact(other) if discriminant(other) == discriminant(&what));
         if let Some(oldest) = (0..self.events.len()).filter(is_alike).nth_back(MAX_EVENTS_PER_KIND - 1) {
             self.events.remove(oldest);
@@ -301,6 +302,8 @@ fn new_app(spec: &AppSpec) -> App {
         cluster: None,
         secrets: BTreeMap::new(),
         task: None,
+        placement: Arc::default(),
+        schedules: BTreeMap::new(),
     }
 }
 

@@ -146,6 +146,7 @@ impl ClusterState {
         self.withdraw_authority_key(node);
         Arc::make_mut(&mut self.authority).outdated.remove(&node);
         self.note_lost_data(node);
+        self.unplace_node(node);
         self.place_apps();
         self.end_tasks_on(context, node);
         self.end_removed_apps_on(context, node);

@@ -160,6 +160,8 @@ impl ClusterState {
                     })
             };
             let node = app.instances.iter().find(|(_, instance)| used(instance)).map(|(node, _)| *node);
+            let node = node
+                .or_else(|| app.open_runs().find(|(_, run)| is_it(&run.revision)).map(|(_, run)| run.node));
             let task = app.task.as_ref().and_then(|task| self.rollouts.get(&task.rollout));
             let rolls = rolls || task.is_some_and(|rollout| is_it(&rollout.plan.to));
             let is_user = rolls || app.current.as_ref().is_some_and(is_it) || node.is_some();

@@ -1,6 +1,7 @@
 //! Checks that a plan still fits the state, and puts the spec that it brings on trial.
 
 use crate::ids::AppName;
+use crate::spec::AppSpec;
 use crate::state::ClusterState;
 use crate::state::apply::Context;
 use crate::state::apply::about::About;
@@ -9,10 +10,17 @@ use crate::state::rollout::{Plan, PlanStep, Proposal};
 use std::sync::Arc;
 
 impl ClusterState {
-    /// The state to plan in. The app keeps its `basis`, so that the plan depends on the real state.
-    pub fn supposing(&self, Proposal { spec, method, lifts }: &Proposal) -> Result<Self, Rejection> {
+    /// The state as it would be if this spec were applied.
+    pub fn with_spec(&self, spec: &AppSpec) -> Result<Self, Rejection> {
         let mut supposed = self.clone();
         supposed.store_spec(spec)?;
+        Ok(supposed)
+    }
+
+    /// The state to plan in. The app keeps its `basis`, so that the plan depends on the real state.
+    pub fn supposing(&self, Proposal { spec, method, lifts, hosts }: &Proposal) -> Result<Self, Rejection> {
+        let mut supposed = self.with_spec(spec)?;
+        supposed.set_hosts(&spec.name, hosts);
         supposed.quarantine.retain(|digest, _| Some(*digest) != *lifts);
         if let Some(app) = supposed.apps.get_mut(&spec.name) {
             app.basis = self.basis_of(&spec.name);
@@ -71,6 +79,7 @@ impl ClusterState {
             }
             self.add_event(context, About::app(&plan.app), event);
         }
+        self.set_hosts(&plan.app, &proposal.hosts);
         if let Some(digest) = proposal.lifts.filter(|digest| self.quarantine.contains_key(digest)) {
             self.lift_quarantine(context, digest)?;
         }
