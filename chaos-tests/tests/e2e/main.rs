@@ -35,6 +35,7 @@ mod migrations;
 mod monitoring;
 mod nested_calls;
 mod notifications;
+mod once;
 mod one_off;
 mod ordinary_month;
 mod overlaps;

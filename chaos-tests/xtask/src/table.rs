@@ -59,6 +59,7 @@ pub(crate) const STEPS: &[Step] = &[
     step("servicing", SUITE, PACKAGED, Required, Waiting, hosts::servicing),
     step("upgrade", SUITE, &["samples", "package", "released"], Required, Waiting, hosts::upgrade),
     step("incidents", SUITE, PACKAGED, Required, Waiting, hosts::incidents),
+    step("once", SUITE, PACKAGED, Required, Waiting, hosts::once),
     step("zoo", SUITE, PACKAGED, Required, Waiting, hosts::zoo),
     step("overlap", SUITE, PACKAGED, Required, Waiting, hosts::overlap),
     step("walk", &[Release], PACKAGED, Required, Waiting, hosts::walk),

@@ -18,7 +18,8 @@ use chaos_tests::hosts::scenes::setup::first_site;
 use chaos_tests::hosts::scenes::setup::server::Downloads;
 use chaos_tests::hosts::scenes::walk::{self, WalkOptions};
 use chaos_tests::hosts::scenes::{
-    ansible, audit, distribution, moves, overlap, proxy, recovery, rotation, servicing, setup, smoke, upgrade,
+    ansible, audit, distribution, moves, once, overlap, proxy, recovery, rotation, servicing, setup, smoke,
+    upgrade,
 };
 use chaos_tests::needs;
 use chaos_tests::report::{RunReport, Show};
@@ -316,6 +317,7 @@ async fn play(
         }
         Scene::Audit => report.extend(audit::play(hosts, &arguments.choirs().await?, Show::Stdout).await?),
         Scene::Recovery => report.extend(recovery::play(hosts, samples, Show::Stdout).await?),
+        Scene::Once => report.extend(Box::pin(once::play(hosts, image, Show::Stdout)).await?),
         Scene::Incidents { incident } => {
             report.extend(incidents::play(hosts, image, incident, Show::Stdout).await?)
         }

@@ -53,6 +53,8 @@ pub(crate) enum Scene {
     Ansible,
     /// Recover from a lost quorum and a lost cluster, as documented; works with two hosts, too
     Recovery,
+    /// Run a worker with `instances = 1` and a schedule through deploys and outages, before a witness; on three hosts
+    Once,
     /// Deploy and roll back under load during incidents, using only what relupctl prints; on three hosts
     Incidents {
         /// Play only this incident; may be repeated

@@ -33,6 +33,10 @@ pub const fn public_address(number: u8) -> Ipv4Addr {
 
 const HARNESS: u8 = 254;
 
+pub(crate) const fn harness_public_address() -> Ipv4Addr {
+    public_address(HARNESS)
+}
+
 #[must_use]
 pub const fn harness_address() -> Ipv4Addr {
     cluster_address(HARNESS)

@@ -6,6 +6,7 @@ pub mod chaos;
 pub mod distribution;
 pub mod incidents;
 pub mod moves;
+pub mod once;
 pub mod overlap;
 mod parts;
 pub mod proxy;

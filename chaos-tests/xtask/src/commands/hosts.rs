@@ -72,6 +72,10 @@ pub(crate) fn operations(job: &mut Job<'_>) -> anyhow::Result<()> {
     play_all_or_one(job, &["5 moves", "5 setup", "3 builder", "5 rotation", "1 audit", "3 smoke --full"])
 }
 
+pub(crate) fn once(job: &mut Job<'_>) -> anyhow::Result<()> {
+    play(job, "3 once")
+}
+
 pub(crate) fn https(job: &mut Job<'_>) -> anyhow::Result<()> {
     play(job, "3 idle then https --full")
 }
