@@ -346,7 +346,7 @@ impl<'s> Node<'s> {
     }
 }
 
-/// Whether the node at `index` goes on with a bake of this age. The first node is the canary.
+/// Whether the node at `index` is still baking after this time. The first node is the canary.
 fn is_baking(nodes: &[Node<'_>], index: usize, subject: &Subject, age: Duration) -> bool {
     let Some(own) = nodes[index].judgement.as_ref().filter(|own| !own.is_pending) else { return true };
     let mut earlier = nodes[..index].iter().filter_map(|node| node.judgement.as_ref());

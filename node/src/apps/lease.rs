@@ -24,6 +24,8 @@ use tokio_util::sync::CancellationToken;
 /// How often to look at the clock and at the app's process.
 const INTERVAL: Duration = Duration::from_secs(1);
 
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+
 pub(super) struct LeaseKeeper {
     pub(super) app: AppName,
     pub(super) cluster: Cluster,
@@ -62,7 +64,7 @@ impl LeaseKeeper {
                     }
                 }
             }
-            if !is_confirmed && self.cluster.has_quorum(INTERVAL).await {
+            if !is_confirmed && self.cluster.has_quorum(CONFIRM_TIMEOUT).await {
                 is_confirmed = true;
                 continue;
             }

@@ -23,9 +23,9 @@ const SHORTEST_BAKE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Evidence {
-    /// Something speaks against the release, something is unknown, or the bake has a fixed length.
+    /// There is a sign of a regression, something is unknown, or the bake has a fixed length.
     Lacking,
-    /// Nothing speaks against the release, but this node has not seen enough of it.
+    /// There is no sign of a regression, but this node has not seen enough of the release.
     Clean,
     /// Every changed function has run, and enough work has succeeded.
     Enough,

@@ -214,7 +214,7 @@ impl History {
         encode(self)
     }
 
-    /// A history from before 0.7.0 has no peaks, so the average of each crash stands in.
+    /// A history from before 0.7.0 has no peaks, so it uses the average of each crash instead.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut history: Self = ciborium::from_reader(bytes).ok()?;

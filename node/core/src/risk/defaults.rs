@@ -90,7 +90,7 @@ impl Risk {
         (!names.is_empty()).then(|| {
             let what = message!(
                 "{} may still be running {names}, which would start on another host too", node.name;
-                hint: "make sure that the host is off, and stays off"
+                hint: "before `relupctl node remove {} --force`, make sure that the host stays off", node.name
             );
             Self::new(RiskKind::SecondInstance, what)
         })

@@ -12,6 +12,7 @@ use relupd_core::state::app::App;
 use relupd_core::state::app::schedule::{ScheduleChange, ScheduleRecord, Trouble};
 use relupd_core::state::command::Command;
 use relupd_core::state::rollout::task::{Printed, TaskEnd};
+use relupd_core::storage::{DataFile, DataKind, HostData};
 use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -160,6 +161,24 @@ fn a_lease_without_an_end_stays_with_a_dead_host_until_that_is_removed() {
     );
     led.world.apply(Command::RemoveNode { node: node(1), unavailable: None }).unwrap();
     assert!(led.shop().placement.leases.is_empty());
+}
+
+#[test]
+fn an_app_with_local_data_is_refused_and_never_moves() {
+    let mut led = singleton(true);
+    let files = [DataFile { kind: DataKind::Database, path: "/data/shop.db".into() }].into();
+    led.world
+        .apply(Command::ReportData {
+            node: node(1),
+            app: app(),
+            data: HostData { files, ..HostData::default() },
+        })
+        .unwrap();
+    let refusal = led.shop().against_instances(&led.shop().spec).unwrap().line();
+    assert!(refusal.contains("/data/shop.db"), "{refusal}");
+    led.world.silence.insert(node(1), Duration::from_secs(3600));
+    led.pass(300);
+    assert_eq!(led.shop().placement.hosts, BTreeSet::from([node(1)]));
 }
 
 fn firings(cron: &str, after: &str, count: usize) -> Vec<String> {

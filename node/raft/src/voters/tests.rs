@@ -82,6 +82,17 @@ fn the_number_of_voters_is_odd_and_capped() {
     assert_eq!([wanted_voters(0, 5), wanted_voters(9, 0), wanted_voters(99, 99)], [1, 1, 7]);
 }
 
+#[test]
+fn a_node_can_delay_the_growth_from_one_voter_but_shrinks_nothing() {
+    let delayed = |mut input: VoterInput| {
+        input.nodes[1].delays_growth = true;
+        decide(&input)
+    };
+    assert_eq!(decide(&input(&[1, 2, 3], &[1], &[2, 3])), change(&[2, 3], &[], &[]));
+    assert_eq!(delayed(input(&[1, 2, 3], &[1], &[2, 3])), VoterDecision::Settled);
+    assert_eq!(delayed(input(&[1, 2, 3], &[1, 2, 3], &[])), VoterDecision::Settled);
+}
+
 /// Seed 375: a new leader considered all nodes reachable, and kept a long-dead one as one of three voters.
 #[test]
 fn a_new_leader_does_not_rely_on_peers_without_contact() {

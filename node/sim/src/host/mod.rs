@@ -10,6 +10,7 @@ mod disk;
 mod driver;
 mod fault;
 mod files;
+mod guard;
 mod health;
 mod lease;
 mod operation;

@@ -24,6 +24,7 @@ pub(super) async fn play(
     let moved = suffer(hosts, worker, HostFault::PowerCut).await?;
     let figure = MOVED.judge("singleton_moved_s", moved).await?;
     suffer(hosts, worker, HostFault::Partition).await?;
+    disable_watchdog(hosts, worker).await?;
     suffer(hosts, worker, HostFault::PauseDaemon).await?;
     let drained = drain(hosts, worker).await?;
     replace(hosts, image, worker).await?;
@@ -49,6 +50,15 @@ async fn suffer(
     ensure!(worker.starts() == starts + 1, "the worker started again when its old host returned");
     worker.show.confirmed(&format!("the worker moved in {moved:.0?}, and stayed"));
     Ok(moved)
+}
+
+/// systemd would otherwise restart a frozen daemon before its lease ends.
+async fn disable_watchdog(hosts: &ContainerHosts, worker: &mut Worker) -> anyhow::Result<()> {
+    let host = &hosts.all()[worker.leave_host(hosts).await?];
+    host.run(&["mkdir", "-p", "/run/systemd/system/relupd.service.d"]).await?;
+    host.write("/run/systemd/system/relupd.service.d/watchdog.conf", "[Service]\nWatchdogSec=0\n")?;
+    host.run(&["systemctl", "daemon-reload"]).await?;
+    host.run(&["systemctl", "restart", "relupd"]).await.map(drop)
 }
 
 pub(super) async fn stop_daemon(hosts: &ContainerHosts, worker: &mut Worker) -> anyhow::Result<()> {

@@ -140,14 +140,14 @@ impl Handled {
         self.end_at(time).is_some_and(|last| time <= last)
     }
 
-    pub(in crate::state) fn add_all_until(&mut self, time: Timestamp) {
+    pub(crate) fn add_all_until(&mut self, time: Timestamp) {
         let last = self.end_at(time).map_or(time, |last| last.max(time));
         self.0.retain(|(first, _)| *first > time);
         self.0.insert(0, (Timestamp::MIN, last));
     }
 
     /// Adds a firing that has not been handled. The missed ones before it stay open, in case the clock is ahead.
-    pub(in crate::state) fn add(&mut self, Firing { first, due }: Firing) {
+    pub(crate) fn add(&mut self, Firing { first, due }: Firing) {
         let before = self.0.partition_point(|(first, _)| *first <= due);
         match self.0[..before].last_mut() {
             Some((_, last)) if first == due => *last = due,
@@ -192,7 +192,7 @@ impl ScheduleRecord {
     }
 
     /// Records a trouble. Returns whether it is an alert.
-    pub(in crate::state) fn note(&mut self, trouble: &Trouble, now: Timestamp) -> bool {
+    pub(crate) fn note(&mut self, trouble: &Trouble, now: Timestamp) -> bool {
         let is_news = self.is_news(trouble, now);
         match self.troubles.iter_mut().find(|(known, _)| discriminant(known) == discriminant(trouble)) {
             Some(known) => *known = (trouble.clone(), if is_news { now } else { known.1 }),
@@ -201,7 +201,7 @@ impl ScheduleRecord {
         is_news
     }
 
-    pub(in crate::state) fn push(&mut self, run: Run) {
+    pub(crate) fn push(&mut self, run: Run) {
         self.runs.push(Arc::new(run));
         let last_failure = self.runs.iter().rfind(|run| run.has_failed()).map(|run| run.id);
         let old = self.runs.len().saturating_sub(RUNS);
