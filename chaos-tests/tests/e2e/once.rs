@@ -1,7 +1,7 @@
 //! `instances` and `[[schedule]]`. The scene `once` has the outages, which take minutes.
 
 use crate::support::{TestCluster, assert_says};
-use chaos_tests::crowd::{APP, Crowd, NEW, completed};
+use chaos_tests::crowd::{APP, Crowd, NEW, OLD, completed};
 use chaos_tests::ctl::Ctl;
 use chaos_tests::wait;
 use std::time::Duration;
@@ -77,9 +77,29 @@ async fn a_schedule_runs_on_request_with_the_apps_secrets_and_within_its_time_li
     let ctl = &crowd.ctl;
     let refused = crowd.apply(&SCHEDULES.replace("Europe/Berlin", "Berlin")).await.unwrap_err();
     assert_says(&format!("{refused:#}"), &["schedule report", "unknown time zone \"Berlin\""]);
-    crowd.apply(SCHEDULES).await.unwrap();
+    crowd
+        .apply(&SCHEDULES.replace(r#"["eval", "timer:sleep(infinity)."]"#, r#"["bin/nope"]"#))
+        .await
+        .unwrap();
     ctl.run_with_input(&["secrets", "set", APP, "DB"], "correct-horse").await.unwrap();
-    completed(&ctl.roll(APP, NEW).await.unwrap()).unwrap();
+    assert_says(
+        &ctl.expect_refusal(&["plan", APP, OLD]).await.unwrap(),
+        &["no executable \"bin/nope\" for schedule stuck"],
+    );
+    crowd.apply(SCHEDULES).await.unwrap();
+    completed(&ctl.roll(APP, OLD).await.unwrap()).unwrap();
+
+    // The runs below start while the only instance is on trial with another release.
+    crowd
+        .apply(&format!("upgrade.canary_bake = \"8m\"\nupgrade.method = \"restart\"\n{SCHEDULES}"))
+        .await
+        .unwrap();
+    let id = ctl.start(&ctl.plan(APP, NEW).await.unwrap()).await.unwrap();
+    let on_trial = ctl.wait_for_rollout(&id, "the canary bakes", |rollout| rollout.nodes[0].step == "baking");
+    on_trial.await.unwrap();
+    let is_healthy =
+        async || Ok((ctl.status().await?.instance("n1", APP)?.health == "healthy").then_some(()));
+    wait::until("the canary is healthy", PATIENCE, is_healthy).await.unwrap();
 
     assert_says(
         &ctl.run(&["schedule", "run", APP, "report"]).await.unwrap().stdout,
@@ -87,7 +107,7 @@ async fn a_schedule_runs_on_request_with_the_apps_secrets_and_within_its_time_li
     );
     assert_says(
         &ctl.run(&["schedule", "show", APP, "report"]).await.unwrap().stdout,
-        &["-02-28 23:00:00Z", "$DB sent"],
+        &["-02-28 23:00:00Z", OLD, "$DB sent"],
     );
     assert_says(
         &ctl.expect_refusal(&["schedule", "run", APP, "repor"]).await.unwrap(),

@@ -59,7 +59,13 @@ impl Recent {
         loop {
             let recent = Self::read(session, app).await?;
             let mut restarted = recent.app.instances.iter().filter(was_restarted);
-            if restarted.all(|instance| instance.health() == v1::Health::Healthy) {
+            // A node that has got its earlier spec back takes a moment to find its VM again.
+            let states = || recent.app.instances.iter().map(v1::Instance::run_state);
+            let is_known = states().any(|state| state == v1::RunState::Up)
+                || states().all(|state| state == v1::RunState::Down);
+            if (is_known || recent.app.current.is_empty())
+                && restarted.all(|instance| instance.health() == v1::Health::Healthy)
+            {
                 return Some(recent);
             }
             tokio::select! {

@@ -7,7 +7,7 @@ use super::start::{Override, start};
 use crate::connection::{Session, present};
 use crate::error::exit::Exit;
 use crate::prompt::risk::{Consent, Risks, UNCHANGED};
-use crate::view::plan::{destination, ending, passed_over, rollback_settings};
+use crate::view::plan::{destination, leaving_text, passed_over, rollback_settings};
 use crate::view::{migrations, plan_nodes, risks};
 use clap::Args;
 use relupd_core::{Message, message};
@@ -89,9 +89,7 @@ fn notes(plan: &v1::Plan, recent: Option<&Recent>) -> Vec<String> {
             notes.push(format!("to {}", recent.named(&plan.version)));
         }
         notes.extend(rollback_settings(plan));
-        if !plan.leaving.is_empty() {
-            notes.push(format!("after the rollout, {}", ending(&plan.app, &plan.leaving)));
-        }
+        notes.extend(leaving_text(plan));
         notes.extend(passed_over(plan));
         notes.extend(risks::dropped_domains(&plan.dropped_domains));
         notes.extend(migrations::plan_text(plan));

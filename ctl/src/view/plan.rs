@@ -41,9 +41,7 @@ pub(crate) fn details(plan: &v1::Plan, verbose: bool) -> Vec<String> {
         parts.extend(plan_nodes::against_overlap(plan));
         parts.extend(tasks(plan));
         parts.extend(super::migrations::plan_text(plan));
-        if !plan.leaving.is_empty() {
-            parts.push(format!("after the rollout, {}", ending(&plan.app, &plan.leaving)));
-        }
+        parts.extend(leaving_text(plan));
     }
     if !plan.drained.is_empty() {
         parts.push(format!("skipping drained nodes: {}", plan.drained.join(", ")));
@@ -95,6 +93,18 @@ pub(crate) fn verdicts(steps: &[v1::PlanStep]) -> Vec<String> {
         false => format!("{verdict} ({})", nodes.join(", ")),
     };
     grouped.0.into_iter().map(line).collect()
+}
+
+/// When the app is removed from the nodes that it leaves.
+pub(crate) fn leaving_text(plan: &v1::Plan) -> Option<String> {
+    (!plan.leaving.is_empty()).then(|| match plan.leaves_first {
+        true => format!(
+            "first, {} stops on {}, because `instances = 1` allows no second instance",
+            plan.app,
+            plan.leaving.join(", ")
+        ),
+        false => format!("after the rollout, {}", ending(&plan.app, &plan.leaving)),
+    })
 }
 
 /// Says which nodes lose the app, e.g. `shop is removed from web-3, which its spec no longer matches`.

@@ -42,3 +42,33 @@ async fn a_host_without_the_app_forwards_its_names_and_loses_no_request() {
     shop.wait_for_status(CUSTOMER, "/info", 404).await;
     assert_eq!(shop.proxy.get(DOMAIN, "/info", "").await.unwrap().status, 503);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_host_serves_the_only_instance_of_a_site_wherever_that_moves() {
+    let shop = Shop::on_hosts(2, LINES).await;
+    let (ctl, cluster) = (shop.test.ctl(), &shop.test.cluster);
+    let spec = cluster.write_spec(&shop.spec(false, LINES)).unwrap();
+    fs::write(&spec, format!("instances = 1\n{}", fs::read_to_string(&spec).unwrap())).unwrap();
+    ctl.run(&["app", "apply", &spec.to_string_lossy()]).await.unwrap();
+    let is_served_by = async |host: &str, other: &str| {
+        let status = ctl.status().await?;
+        let mut is_served =
+            status.instance(host, APP)?.health == "healthy" && status.instance(other, APP).is_err();
+        for index in [0, 1] {
+            is_served &= cluster.proxy(index).get(DOMAIN, "/info", "").await?.status == 200;
+        }
+        anyhow::Ok(is_served.then_some(()))
+    };
+    wait::until("both hosts serve the first instance", PATIENCE, async || is_served_by("n1", "n2").await)
+        .await
+        .unwrap();
+
+    let refused = ctl.expect_refusal(&["node", "drain", "n1"]).await.unwrap();
+    assert_says(&refused, &["until another host has started it", "--allow-downtime"]);
+    let drained = ctl.run(&["node", "drain", "n1", "--allow-downtime"]).await.unwrap().stdout;
+    assert!(!drained.contains("no host is serving"), "{drained}");
+    ctl.run(&["node", "undrain", "n1"]).await.unwrap();
+    wait::until("both hosts serve the second instance", PATIENCE, async || is_served_by("n2", "n1").await)
+        .await
+        .unwrap();
+}

@@ -452,7 +452,7 @@ async fn apply(session: &Session, scope: &Scope, file: &Path, mut consent: Conse
 async fn start(session: &Session, name: String, without_lease: bool) -> anyhow::Result<()> {
     let started = answer(session.apps().start_app(v1::StartAppRequest { name, without_lease }).await)?;
     let app = present(started.app)?;
-    if !without_lease {
+    if !without_lease || app.wanted_instances != 1 {
         return print_request(session, &app, "start");
     }
     session.format.print(&app, |app| format!("app {} started without a lease", app.name))?;

@@ -39,7 +39,7 @@ pub(super) async fn drain(args: DrainArgs, session: &Session) -> anyhow::Result<
     let affected = apps_that_need(&node, session).await?;
     let mut unserved = Vec::new();
     for (app, why) in &affected {
-        if !matches!(why, Downtime::BelowMinimum { left: 1.., .. }) {
+        if !matches!(why, Downtime::BelowMinimum { left: 1.., .. } | Downtime::Moves) {
             unserved.push(app.as_str());
         } else if keep_apps {
             session.format.note(format!("warning: shutting {node} down {}", why.harm(app)));

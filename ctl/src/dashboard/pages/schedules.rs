@@ -19,7 +19,12 @@ struct Schedules {
 pub(super) async fn section(feed: &Feed, app: &str) -> anyhow::Result<String> {
     let request = v1::ListSchedulesRequest { app: app.to_owned() };
     let mut schedules = Vec::new();
-    for schedule in answer(feed.session.schedules().list_schedules(request).await)?.schedules {
+    let listed = match feed.session.schedules().list_schedules(request).await {
+        // A 0.6.0 daemon has no schedules.
+        Err(status) if status.code() == tonic::Code::Unimplemented => return Ok(String::new()),
+        listed => answer(listed)?,
+    };
+    for schedule in listed.schedules {
         let mut output = String::new();
         if feed.may(v1::Role::Operator) && !schedule.runs.is_empty() {
             let request =

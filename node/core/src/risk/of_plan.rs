@@ -77,7 +77,17 @@ pub fn of_plan(state: &ClusterState, plan: &Plan, caller: &Actor, facts: PlanFac
         risks.extend(Risk::unreachable_hosts(&Vec::from_iter(dead.map(|step| state.of(step.node)))));
     }
     risks.extend(Risk::stops_last_healthy(plan.app.as_str(), facts.stopped_last_healthy));
+    risks.extend(moves_site(plan, &spec));
     risks
+}
+
+/// The only instance of a site stops before its successor starts, and no proxy holds requests meanwhile.
+fn moves_site(plan: &Plan, spec: &AppSpec) -> Option<Risk> {
+    let moves = !plan.leaving.is_empty() && plan.steps.iter().any(|step| step.from.is_none());
+    (moves && spec.instances == Some(1) && spec.is_behind_proxy()).then(|| {
+        let what = format!("{} moves to another host, and is down until it has started there", plan.app);
+        Risk::new(RiskKind::Downtime, what)
+    })
 }
 
 /// The spec that the nodes will run with.

@@ -74,8 +74,12 @@ pub fn for_plan(
 }
 
 /// The host for a run: one in service, with a healthy instance and the committed revision, and the most free memory.
+///
+/// Its instance may be on trial with another revision, because a run is a process of its own.
 #[must_use]
 pub fn for_run(state: &ClusterState, app: &App, free: &FreeMemory) -> Option<NodeId> {
-    let healthy = state.healthy_nodes(app, |node| free.contains_key(&node));
-    healthy.into_iter().filter(|node| app.revision_for_run_on(*node).is_some()).max_by_key(|node| free[node])
+    let is_in_service = |node: NodeId| state.present(node).is_ok_and(|record| record.drain.is_none());
+    let healthy = app.instances.iter().filter(|(_, instance)| instance.is_healthy()).map(|(node, _)| *node);
+    let usable = healthy.filter(|node| is_in_service(*node) && app.revision_for_run_on(*node).is_some());
+    usable.filter(|node| free.contains_key(node)).max_by_key(|node| free[node])
 }

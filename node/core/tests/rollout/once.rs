@@ -166,6 +166,8 @@ fn a_lease_without_an_end_stays_with_a_dead_host_until_that_is_removed() {
 #[test]
 fn an_app_with_local_data_is_refused_and_never_moves() {
     let mut led = singleton(true);
+    let spec = AppSpec { derived: Some(Box::default()), ..led.shop().spec.clone() };
+    led.world.apply(Command::ApplyApp { spec }).unwrap();
     let files = [DataFile { kind: DataKind::Database, path: "/data/shop.db".into() }].into();
     led.world
         .apply(Command::ReportData {

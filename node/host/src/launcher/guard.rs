@@ -6,7 +6,7 @@ use super::exec::this_program;
 use super::task::unreadable;
 use crate::permit::PermitFiles;
 use crate::service::foreign::{self, ForeignProcess};
-use crate::service::process::{self, Identity, Process};
+use crate::service::process::{self, Identity, Process, Stat};
 use relupd_core::ids::AppName;
 use relupd_core::lease::{Permit, STOP_GRACE};
 use relupd_core::{Message, message};
@@ -54,12 +54,18 @@ impl GuardArgs {
 
 /// Fails unless this process may become the app. If that takes a permit, it returns once a guard is watching.
 pub fn admit(root: &Path, run_directory: &Path, app: &AppName) -> Result<(), LaunchError> {
-    match PermitFiles::new(root, run_directory, app).read().map_err(unreadable)? {
+    let files = PermitFiles::new(root, run_directory, app);
+    match files.read().map_err(unreadable)? {
         Permit::Unneeded => return Ok(()),
         permit if permit.allows(uptime()) => {}
         _ => return Err(LaunchError::NoLease { app: app.clone() }),
     }
     let failed = |source| io_error("start", Path::new("relupd guard"), source);
+    // The launcher executes itself again to get its settings, and keeps the guard that it has started before.
+    let is_own_guard = |stat: &Stat| stat.parent == std::process::id() && stat.is_alive();
+    if files.is_held().map_err(unreadable)? && process::all().map_err(failed)?.iter().any(is_own_guard) {
+        return Ok(());
+    }
     let own = process::stat(std::process::id()).and_then(|stat| stat.ok_or(io::ErrorKind::NotFound.into()));
     let Identity { pid, start_time } = own.map_err(failed)?.identity();
     let (root, run_directory) = (root.to_owned(), run_directory.to_owned());

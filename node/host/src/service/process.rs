@@ -67,7 +67,7 @@ impl Process {
 pub struct Stat {
     pub pid: u32,
     state: char,
-    pub(super) parent: u32,
+    pub(crate) parent: u32,
     pub(super) group: u32,
     pub(super) session: u32,
     pub(super) start_time: u64,

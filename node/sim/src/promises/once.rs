@@ -5,6 +5,7 @@ use super::violation::{Violation, broken};
 use jiff::{SignedDuration, Timestamp};
 use relupd_core::ids::{AppName, CommandId, NodeId};
 use relupd_core::state::ClusterState;
+use relupd_core::state::app::App;
 use relupd_core::state::app::schedule::{Run, ScheduleRecord, Trouble};
 use relupd_core::state::rollout::task::TaskEnd;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,11 +21,17 @@ const NOTICED_WITHIN: Duration = Duration::from_secs(180);
 pub struct Singletons {
     /// The removed hosts that had a lease with an end. The operator has vouched for any other.
     leased_at_removal: BTreeSet<(AppName, NodeId)>,
+    /// The hosts that have had a lease ever since the app became a singleton. They have yet to stop it.
+    inherited: BTreeMap<AppName, BTreeSet<NodeId>>,
 }
 
 impl Singletons {
     pub fn note(&mut self, state: &ClusterState) {
-        for (name, app) in &state.apps {
+        self.inherited.retain(|name, _| state.apps.get(name).is_some_and(App::is_singleton));
+        for (name, app) in state.apps.iter().filter(|(_, app)| app.is_singleton()) {
+            let inherited = self.inherited.entry(name.clone());
+            let inherited = inherited.or_insert_with(|| app.placement.leases.keys().copied().collect());
+            inherited.retain(|node| app.placement.leases.contains_key(node));
             let leases = app.placement.leases.iter();
             let removed = leases.filter(|(node, lease)| lease.expires && state.present(**node).is_err());
             self.leased_at_removal.extend(removed.map(|(node, _)| (name.clone(), *node)));
@@ -42,8 +49,8 @@ impl Singletons {
         running.retain(|node| {
             state.present(*node).is_ok() || self.leased_at_removal.contains(&(name.clone(), *node))
         });
-        // The hosts of an app that has just become a singleton have yet to stop it.
-        let is_converting = running.iter().all(|node| app.placement.leases.contains_key(node));
+        let is_converting =
+            self.inherited.get(name).is_none_or(|hosts| running.iter().all(|node| hosts.contains(node)));
         (running.len() > 1 && !is_converting).then(|| {
             broken("S23", format!("{name} runs on {running:?}; the leases are {:?}", app.placement.leases))
         })

@@ -38,7 +38,10 @@ pub(super) async fn complete(
     if version.is_some() {
         refuse_guessable_cookie(state, &spec, &traits)?;
     }
-    if let Some(refusal) = app.and_then(|app| app.against_instances(&spec)) {
+    // What a failed first deploy has found may be gone. The next one looks again.
+    if let Some(refusal) =
+        app.filter(|app| app.current.is_some()).and_then(|app| app.against_instances(&spec))
+    {
         return Err(refused(refusal));
     }
     let storage = app.map(|app| app.data_policy_with(&spec).storage).unwrap_or_default();

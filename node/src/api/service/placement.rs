@@ -28,6 +28,16 @@ pub(super) fn with_hosts(
     Ok(Arc::new(Proposal { hosts: hosts.map_err(|rejection| context.status(rejection))?, ..proposal }))
 }
 
+/// A warning if the app cannot get all of its instances.
+pub(super) fn too_few_hosts(Proposal { spec, hosts, .. }: &Proposal) -> Option<String> {
+    let wanted = spec.instances.filter(|wanted| *wanted as usize > hosts.len())?;
+    Some(format!(
+        "app {} gets {} of its {wanted} instances, because no other host is available",
+        spec.name,
+        hosts.len()
+    ))
+}
+
 /// Waits briefly until the leader has chosen an app's hosts, because that would make a plan stale. Returns the state.
 pub(super) async fn await_hosts(context: &ApiContext, app: &str) -> Result<Arc<ClusterState>, Status> {
     let gossip = context.observed().gossip;

@@ -1,7 +1,7 @@
 //! Creates plans, and asks their nodes for the preflight checks.
 
 use super::defaults;
-use super::placement::with_hosts;
+use super::placement::{too_few_hosts, with_hosts};
 use super::{queries, risks};
 use crate::api::context::{ApiContext, Rpc};
 use crate::api::error::{internal, invalid, refused, shown_risks};
@@ -201,16 +201,21 @@ impl PlanApi {
         Ok(Exemptions { migrates, allows_downtime: allow_downtime })
     }
 
-    /// Rejects a release that lacks a program that one of the app's tasks runs.
-    async fn refuse_missing_programs(&self, spec: &AppSpec, to: &RevisionId) -> Result<(), Status> {
+    /// Rejects a release that lacks the program of one of these commands, each of which is named after what runs it.
+    async fn refuse_missing_programs(
+        &self,
+        spec: &AppSpec,
+        to: &RevisionId,
+        commands: Vec<(String, &[String])>,
+    ) -> Result<(), Status> {
         let member = self.0.member()?;
-        for task in &spec.programs.tasks {
-            let Some(program) = task.run.first() else { continue };
+        for (user, command) in commands {
+            let Some(program) = command.first() else { continue };
             let has_it = member.releases.has_program(&to.release(), program).await;
             if !has_it.map_err(|error| self.0.status(error))? {
                 return Err(refused(message!(
-                    "release {} has no executable {program:?} for task {} of app {}",
-                    to.version, task.name, spec.name;
+                    "release {} has no executable {program:?} for {user} of app {}",
+                    to.version, spec.name;
                     hint: "fix `run` in the spec, or add the program to the release"
                 )));
             }
@@ -261,6 +266,7 @@ impl v1::plan_service_server::PlanService for PlanApi {
                 .unheeded
                 .extend(view::limits::overcommitted(&state, &self.0.observed()).iter().map(Message::line));
         }
+        response.unheeded.extend(proposal.as_deref().and_then(too_few_hosts));
         if request.run_tasks {
             self.require_tasks(&state, &request.app)?;
         }
@@ -298,9 +304,15 @@ impl v1::plan_service_server::PlanService for PlanApi {
         let runs_tasks = request.run_tasks
             || (draft.runs_tasks && Box::pin(self.needs_tasks(&state, planned, &draft.to.release())).await?);
         let draft = draft.with_tasks(planned, runs_tasks);
-        if runs_tasks {
-            self.refuse_missing_programs(&planned.spec, &draft.to).await?;
-        }
+        let tasks = planned.spec.programs.tasks.iter().filter(|_| runs_tasks);
+        // A rollback must not fail for a program that only newer releases have.
+        let schedules = planned.spec.schedules.iter().filter(|_| matches!(goal, Goal::Version(_)));
+        let programs = tasks.map(|task| (format!("task {}", task.name), &task.run[..])).chain(
+            schedules
+                .filter(|one| one.run[0] != "eval")
+                .map(|one| (format!("schedule {}", one.name), &one.run[..])),
+        );
+        self.refuse_missing_programs(&planned.spec, &draft.to, programs.collect()).await?;
         let exemptions = Box::pin(self.exemptions(&state, &draft, request.allow_downtime)).await?;
         let command = Draft { exemptions, ..draft }.into_command();
         let Applied::Plan(id) = self.0.propose(actor.clone(), command).await? else {

@@ -31,7 +31,7 @@ pub(super) fn notes(state: &ClusterState, observed: &Observed, app: &App, has_qu
     if !has_quorum {
         return Vec::from_iter(without_quorum(app));
     }
-    let mut notes = Vec::from_iter(app.against_instances(&app.spec));
+    let mut notes = Vec::from_iter(app.against_instances(&app.spec).filter(|_| app.current.is_some()));
     notes
         .extend(lease_note(state, observed, app).or_else(|| shortage(state, observed, app, wanted as usize)));
     notes

@@ -98,6 +98,7 @@ pub(crate) fn plan(
         goal: settings::goal(plan).into(),
         settings: plan.to.settings.to_string(),
         leaving: node_names(state, &plan.leaving),
+        leaves_first: app.is_some_and(App::is_singleton),
         leaving_nodes_forward: plan
             .leaving
             .iter()
@@ -196,7 +197,7 @@ fn plan_step(state: &ClusterState, plan: &Plan, order: u32, step: &PlanStep) -> 
         fails_over: state
             .apps
             .get(&plan.app)
-            .is_some_and(|app| app.has_failover() && app.instances.len() > 1),
+            .is_some_and(|app| app.has_failover() && app.instances.len() > 1 && !app.is_singleton()),
         ..Default::default()
     }
 }

@@ -77,7 +77,7 @@ async fn drain(hosts: &ContainerHosts, worker: &mut Worker) -> anyhow::Result<Du
     worker.show.heading("A drain");
     let holder = worker.leave_host(hosts).await?;
     let (name, begin) = (hosts.all()[holder].name(), monotonic());
-    worker.expect(hosts, 0, &format!("node drain {name} --yes")).await?;
+    worker.expect(hosts, 0, &format!("node drain {name}")).await?;
     worker.wait_until_healthy(hosts, Some(holder)).await?;
     let moved = monotonic().since(begin);
     worker.expect(hosts, 0, &format!("node undrain {name}")).await?;

@@ -248,14 +248,6 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
     if let Some(condition) = mixed(input).cloned() {
         return verify_failed(order, Cause::Mixed { to: order.to().clone(), condition });
     }
-    if let Some(refusal) =
-        input.app.against_instances(&input.app.spec).filter(|_| input.app.current.is_none())
-    {
-        return verify_failed(
-            order,
-            Cause::Quoted { words: refusal.line(), accident: Some(Accident::NotBegun) },
-        );
-    }
     if let Some(cause) = suspended_too_long(order, trial) {
         return verify_failed(order, cause);
     }
@@ -282,13 +274,21 @@ fn watch(input: &Input<'_>, order: &Ordered<'_>, trial: &Trial, boot: &BootNonce
             let report = || {
                 gates::with_evidence(input, order, observe_then_report(input, order, since + bake, healthy))
             };
-            restart_if_stuck(input, order, trial, boot).unwrap_or_else(report)
+            refuse_local_data(input, order)
+                .or_else(|| restart_if_stuck(input, order, trial, boot))
+                .unwrap_or_else(report)
         }
         (Some(since), bake) => {
             progress(order, Action::Wait { until: bake.map(|bake| since + bake), reason: WaitingFor::Bake })
         }
         (None, _) => progress(order, wait(WaitingFor::Health)),
     }
+}
+
+/// Only a first deploy's own VM can show that an app with `instances` has local data.
+fn refuse_local_data(input: &Input<'_>, order: &Ordered<'_>) -> Option<Action> {
+    let refusal = input.app.against_instances(&input.app.spec).filter(|_| input.app.current.is_none())?;
+    Some(verify_failed(order, Cause::Quoted { words: refusal.line(), accident: Some(Accident::NotBegun) }))
 }
 
 fn drain(input: &Input<'_>, order: &Ordered<'_>, boot: &BootNonce, healthy: bool) -> Action {

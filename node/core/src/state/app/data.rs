@@ -177,7 +177,7 @@ impl App {
         (storage.local_file().is_some() || matches!(storage, Storage::Quorum(_))).then(|| {
             message!(
                 "`instances` moves app {} between hosts, but its data would stay behind: {}", spec.name, storage.reason();
-                hint: "keep the data in a database server, or remove `instances` and choose its hosts with `nodes.labels`"
+                hint: "move the data to a database server and delete it on the host, or remove `instances` and use `nodes.labels`"
             )
         })
     }
