@@ -94,7 +94,7 @@ impl App {
         if own.is_healthy() && left < required {
             return Some(Downtime::BelowMinimum { left, required });
         }
-        // `instances = 1` accepts a gap, but a site's visitors have not.
+        // `instances = 1` allows a gap, so a move counts as downtime only for a site.
         if self.instances.len() == 1 && !self.spare_nodes.is_empty() {
             return own.proxied.then_some(Downtime::Moves);
         }

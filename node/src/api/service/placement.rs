@@ -61,7 +61,7 @@ pub(super) async fn await_leader(
     context.local_state()
 }
 
-/// Starts the only instance of an app on the host that has had its lease last.
+/// Starts the only instance of an app on the host that last held its lease.
 pub(super) async fn start_without_lease(context: &ApiContext, name: &str) -> Result<(), Status> {
     let member = context.member()?;
     if member.cluster.has_quorum(LEADER_TIMEOUT).await {

@@ -155,7 +155,7 @@ fn shared_roots(state: &ClusterState) -> Vec<Message> {
 fn misplaced(state: &ClusterState, app: &App) -> Option<Message> {
     let nodes = node_names(state, &state.misplaced(app));
     let name = app.name();
-    // The leader removes an app with `instances` by itself.
+    // With `instances`, the leader moves the app automatically.
     (app.running && app.spec.instances.is_none() && !nodes.is_empty()).then(|| {
         message!(
             "app {name} runs on {}, which its spec does not select", nodes.join(", ");

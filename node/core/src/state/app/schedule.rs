@@ -25,7 +25,7 @@ pub struct ScheduleRecord {
     pub handled: Handled,
     /// Oldest first. Only the last one can be open.
     pub runs: Vec<Arc<Run>>,
-    /// The latest trouble of each kind, until a run goes without it, and when it last became an alert.
+    /// The latest unresolved trouble of each kind, and when it last raised an alert.
     pub troubles: Vec<(Trouble, Timestamp)>,
 }
 
